@@ -59,11 +59,10 @@ impl AuditService for Daemon {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         self.spawn_for(payer, query.stream_results(sender));
         let responses = ReceiverStream::new(receiver);
-        Ok(Response::new(match reader {
-            Some(reader) => reader
-                .while_allowed(responses, |rights| rights.require_some(Verb::Read, Kind::Audit)),
-            None => Box::pin(responses),
-        }))
+        let Some(reader) = reader else { return Ok(Response::new(Box::pin(responses))) };
+        let responses =
+            reader.while_allowed(responses, |rights| rights.require_some(Verb::Read, Kind::Audit));
+        Ok(Response::new(responses))
     }
 
     async fn verify(
@@ -75,9 +74,9 @@ impl AuditService for Daemon {
 
         if !opens {
             let _permit = super::audit_scan::acquire_permit(is_root)?;
-            return Ok(Response::new(
-                verify::verify_managers(&self.manager()?, &checkpoints).await?,
-            ));
+            return verify::verify_managers(&self.manager()?, &checkpoints)
+                .await
+                .map(Response::new);
         }
 
         let directory = self.access_log_dir()?;

@@ -92,18 +92,14 @@ impl Source {
     async fn fill(&mut self, nodes: &AuditFetcher, backwards: bool, limit: u32) -> Vec<Part> {
         let mut notices = Vec::new();
         while self.buffer.is_empty() && !self.is_done {
-            let from = self.next.unwrap_or(if backwards { u64::MAX } else { 0 });
-            let log = self.log.to_owned();
-            let filter = Some(self.filter.clone());
-            let sync = !self.has_responded;
             let request = v1::AuditPageRequest {
                 node: String::new(),
-                log,
-                filter,
-                from,
+                log: self.log.to_owned(),
+                filter: Some(self.filter.clone()),
+                from: self.next.unwrap_or(if backwards { u64::MAX } else { 0 }),
                 backwards,
                 limit,
-                sync,
+                sync: !self.has_responded,
             };
 
             let start = Instant::now();
@@ -117,7 +113,8 @@ impl Source {
                     notices.extend(self.retry_at.is_none().then_some(Part::Missing(text)));
                     // Back off so that a hung node delays the others at most a quarter of the time.
                     let pause = Duration::from_secs(1) + 3 * start.elapsed();
-                    (self.retry_at, self.is_done) = (Some(Instant::now() + pause), true);
+                    self.retry_at = Some(Instant::now() + pause);
+                    self.is_done = true;
                 }
             }
         }
@@ -159,9 +156,11 @@ impl Source {
         let is_stuck =
             from.is_some_and(|from| if backwards { page.next >= from } else { page.next <= from });
         let is_exhausted = if backwards { page.next < page.first.max(1) } else { page.next > end };
-        (self.next, self.is_done) =
-            (Some(page.next.min(end.saturating_add(1))), is_exhausted || is_stuck);
-        (self.retry_at, self.has_responded) = (None, true);
+
+        self.next = Some(page.next.min(end.saturating_add(1)));
+        self.is_done = is_exhausted || is_stuck;
+        self.retry_at = None;
+        self.has_responded = true;
         self.buffer = page.records.into_iter().filter(|record| record.number <= end).collect();
     }
 }
@@ -299,14 +298,17 @@ impl Merge {
             source.is_done = source.retry_at.is_some();
             source.buffer.clear();
         }
-        (self.is_backwards, self.seen, self.seen_in_order) = Default::default();
+
+        self.is_backwards = false;
+        self.seen.clear();
+        self.seen_in_order.clear();
     }
 
     /// Starts a new round, to pick up records added since the last one.
     pub(super) fn begin_round(&mut self) {
         for source in &mut self.sources {
-            (source.end, source.is_done) =
-                (None, source.retry_at.is_some_and(|retry_at| retry_at > Instant::now()));
+            source.end = None;
+            source.is_done = source.retry_at.is_some_and(|retry_at| retry_at > Instant::now());
         }
     }
 

@@ -120,11 +120,10 @@ impl NameResolver {
             }
 
             // Deletions of Consul's keys are recorded with the reads.
-            let changes = Log::Changes;
-            let reads = Log::Reads;
-            let logs = [changes.name(), changes.rescued_name(), reads.name(), reads.rescued_name()];
+            let logs =
+                [Log::Changes, Log::Reads].map(|log| [log.name(), log.rescued_name()]).concat();
             let source = |log| Source::new(node.clone(), log, filter.clone(), None).without_sync();
-            let mut merge = Merge::backwards(logs.map(source).into());
+            let mut merge = Merge::backwards(logs.into_iter().map(source).collect());
 
             while objects.len() < max
                 && let Some(record) = merge.next(nodes).await
@@ -135,7 +134,9 @@ impl NameResolver {
                 objects.extend(object.filter(|object| !objects.contains(object)));
             }
 
-            self.silent.extend((!merge.notices.is_empty()).then_some(node));
+            if !merge.notices.is_empty() {
+                self.silent.push(node);
+            }
         }
         objects
     }

@@ -111,10 +111,8 @@ impl AuditFetcher {
     ) -> Result<v1::AuditPage, Status> {
         let remote = node.id.zip(self.manager()).filter(|(id, manager)| *id != manager.node_id());
         let Some((id, manager)) = remote else {
-            return self
-                .files
-                .page(v1::AuditPageRequest { sync: false, ..request }, self.is_root)
-                .await;
+            let request = v1::AuditPageRequest { sync: false, ..request };
+            return self.files.page(request, self.is_root).await;
         };
 
         let request = v1::AuditPageRequest { node: id.to_string(), ..request };
@@ -124,11 +122,7 @@ impl AuditFetcher {
         }
 
         let target = if node.is_manager {
-            raft_status
-                .members
-                .iter()
-                .find(|member| member.node_id == id.as_str())
-                .ok_or("it is still joining")
+            raft_status.member_by_node_id(id.as_str()).ok_or("it is still joining")
         } else {
             raft_status.leader_member().ok_or("there is no leader")
         };

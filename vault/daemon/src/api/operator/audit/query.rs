@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coffer_audit::OPEN_CALL;
-use coffer_core::access::{CALLS, Call, Kind, Verb};
+use coffer_core::access::{CALLS, Call, Kind, Rights, Verb};
 use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::name::PATH_BYTES_MAX;
 use coffer_core::service::Service;
+use coffer_core::state::State;
 use coffer_manager::client::audit::OPENS;
 use coffer_manager::client::peers::sanitize_line;
 use coffer_os::clock;
@@ -89,22 +90,25 @@ impl Query {
     fn blind_spots(&self) -> BTreeSet<String> {
         let state = self.nodes.state();
         let rights = rights(&self.nodes, &state);
-        let objects = self.filter.objects.iter().filter(|_| self.logs.contains(&OPENS));
-        let objects = objects.filter_map(|id| ObjectId::parse(id).ok());
-        let readers = objects.flat_map(|id| state.readers_of(id).map(move |service| (service, id)));
-        let explain = |(service, object): (&Service, _)| {
-            let spots = state.audit_blind_spots(service, object);
-            if spots.is_empty() || rights.may(Verb::See, Kind::Service, service.spec.name.as_str())
-            {
-                return spots;
+        let objects = if self.logs.contains(&OPENS) { self.filter.objects.as_slice() } else { &[] };
+
+        let mut notices = BTreeSet::new();
+        for object in objects.iter().filter_map(|id| ObjectId::parse(id).ok()) {
+            for service in state.readers_of(object) {
+                notices.extend(visible_blind_spots(&state, &rights, service, object));
             }
-            ["opens by a service that you may not see are not recorded".to_owned()].into()
-        };
-        let gap = state.exposure().gap.iter().filter(|gap| {
-            !self.filter.objects.is_empty() && self.filter.since <= gap.span.until.nanos()
-        });
-        let restore = gap.map(|gap| format!("backups have no audit log, so the records from before the restore at {} are missing", gap.span.until.to_second()));
-        readers.flat_map(explain).chain(restore).collect()
+        }
+
+        if let Some(gap) = &state.exposure().gap
+            && !self.filter.objects.is_empty()
+            && self.filter.since <= gap.span.until.nanos()
+        {
+            let restored_at = gap.span.until.to_second();
+            notices.insert(format!(
+                "backups have no audit log, so the records from before the restore at {restored_at} are missing"
+            ));
+        }
+        notices
     }
 
     /// Adds sources for nodes that have joined, and drops those of nodes that have left.
@@ -163,14 +167,7 @@ impl Query {
         let mut cursor = None;
 
         loop {
-            let next = if sent < self.limit { self.merge.next(&self.nodes).await } else { None };
-            if next
-                .as_ref()
-                .is_some_and(|record| record.at < tail_at && is_repeat_count(&record.log, record))
-            {
-                continue;
-            }
-
+            let next = if sent < self.limit { self.next_record(tail_at).await } else { None };
             let is_round_over = next.is_none();
             if let Some(mut record) = next {
                 self.names.add_names(&self.nodes, &mut record).await;
@@ -192,6 +189,16 @@ impl Query {
             self.find_sources(&BTreeMap::new());
             self.merge.begin_round();
             tail_at = 0;
+        }
+    }
+
+    /// Returns the next record in this round, skipping repeat counts that are older than `tail_at`.
+    async fn next_record(&mut self, tail_at: i64) -> Option<v1::AuditRecord> {
+        loop {
+            let record = self.merge.next(&self.nodes).await?;
+            if record.at >= tail_at || !is_repeat_count(&record.log, &record) {
+                return Some(record);
+            }
         }
     }
 
@@ -228,6 +235,20 @@ impl Query {
         }
         Some(())
     }
+}
+
+/// Returns a service's blind spots, or a general notice if the reader may not see the service.
+fn visible_blind_spots(
+    state: &State,
+    rights: &Rights,
+    service: &Service,
+    object: ObjectId,
+) -> BTreeSet<String> {
+    let spots = state.audit_blind_spots(service, object);
+    if spots.is_empty() || rights.may(Verb::See, Kind::Service, service.spec.name.as_str()) {
+        return spots;
+    }
+    ["opens by a service that you may not see are not recorded".to_owned()].into()
 }
 
 fn parse_node(text: &str, nodes: &AuditFetcher) -> Result<Option<AuditNode>, Status> {

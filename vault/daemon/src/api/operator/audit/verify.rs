@@ -54,23 +54,24 @@ pub(super) async fn verify_managers(
         response.problems.extend(result.problems);
     }
 
-    for orphan in checkpoints
-        .iter()
-        .filter(|checkpoint| !state.managers().any(|node| node.id == checkpoint.node))
-    {
-        response.problems.push(format!(
-            "node {} is no longer a manager: its checkpoints cannot be checked",
-            orphan.node
-        ));
+    for Checkpoint { node: id, .. } in &checkpoints {
+        if !state.managers().any(|node| node.id == *id) {
+            let problem =
+                format!("node {id} is no longer a manager: its checkpoints cannot be checked");
+            response.problems.push(problem);
+        }
     }
 
     for finding in state.cluster().iter().flat_map(|cluster| &cluster.audit.findings) {
         let Finding { hostname, log, loss, at: found_at, .. } = finding;
         let message = format!("the audit log '{}' of {hostname} {loss}", log.name());
-        let is_recent = finding.is_recent(manager.now().secs());
-        response.problems.retain(|problem| !is_recent || *problem != message);
-        if is_recent { &mut response.problems } else { &mut response.past }
-            .push(format!("{message} (found {})", found_at.to_second()));
+        let dated = format!("{message} (found {})", found_at.to_second());
+        if finding.is_recent(manager.now().secs()) {
+            response.problems.retain(|problem| *problem != message);
+            response.problems.push(dated);
+        } else {
+            response.past.push(dated);
+        }
     }
 
     response.problems.sort();
@@ -105,22 +106,7 @@ async fn verify_one(
     node: &Node,
     checkpoints: &[Checkpoint],
 ) -> v1::VerifyAuditResponse {
-    // Clear `broken_at`, so that a break in the hash chain is reported every time, even if it is
-    // already known.
-    let heads = published_heads(state, node.id).unwrap_or_default();
-    let first = |chain: Chain| if heads.raft_id == 0 { u64::MAX } else { chain.first };
-    let mut expected: Vec<ChainsAtTime> = vec![(
-        heads.chains.map(|chain| Chain { broken_at: 0, first: first(chain), ..chain }),
-        heads.at,
-    )];
-    let signed = checkpoints.iter().filter(|checkpoint| checkpoint.node == node.id);
-    expected.extend(signed.map(|checkpoint| {
-        (
-            checkpoint.heads.map(|head| Chain { head, first: u64::MAX, ..Chain::default() }),
-            checkpoint.at,
-        )
-    }));
-
+    let expected = expected_chains(state, node, checkpoints);
     let numbers =
         expected.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
     let name = &node.hostname;
@@ -130,10 +116,8 @@ async fn verify_one(
         Err(status) => {
             let problem =
                 if status.code() == Code::DataLoss { "is damaged" } else { "was not checked" };
-            response.problems.push(format!(
-                "the audit log of {name} {problem}: {}",
-                format_remote_error(&status)
-            ));
+            let cause = format_remote_error(&status);
+            response.problems.push(format!("the audit log of {name} {problem}: {cause}"));
             return response;
         }
     };
@@ -142,38 +126,51 @@ async fn verify_one(
     let reports = reports.as_chunks::<3>().0;
     let now = manager.now();
     for log in Log::ALL {
-        let compared = expected.iter().zip(reports);
-        let losses = compared.flat_map(|((chains, time), reports)| {
-            log.select(reports).losses(log, log.select(chains), *time, keep_secs, now)
+        let mut problems = Vec::new();
+        for ((chains, time), reports) in expected.iter().zip(reports) {
+            for loss in log.select(reports).losses(log, log.select(chains), *time, keep_secs, now) {
+                problems.push(format!("the audit log '{}' of {name} {loss}", log.name()));
+            }
+        }
+        let mut findings = state.cluster().into_iter().flat_map(|cluster| &cluster.audit.findings);
+        let has_recent_finding = findings.any(|finding| {
+            finding.node == node.id && finding.log == log && finding.is_recent(now.secs())
         });
-        let problems: Vec<String> =
-            losses.map(|loss| format!("the audit log '{}' of {name} {loss}", log.name())).collect();
-
-        let is_relevant = |finding: &Finding| {
-            (finding.node, finding.log) == (node.id, log) && finding.is_recent(now.secs())
-        };
-        let is_intact = problems.is_empty()
-            && !state
-                .cluster()
-                .is_some_and(|cluster| cluster.audit.findings.iter().any(is_relevant));
 
         let Chain { first, first_at, head, .. } =
             reports.first().map_or_default(|reports| log.select(reports).chain);
-        let hostname = name.clone();
-        let log = log.name().to_owned();
         response.logs.push(v1::VerifiedLog {
-            hostname,
-            log,
+            hostname: name.clone(),
+            log: log.name().to_owned(),
             first,
             first_at: nanos(first_at),
             last: head.number,
-            is_intact,
+            is_intact: problems.is_empty() && !has_recent_finding,
             node: node.id.to_string(),
         });
         response.problems.extend(problems);
     }
 
     response
+}
+
+/// Returns what a manager's logs must contain: its published heads, followed by its checkpoints.
+fn expected_chains(state: &State, node: &Node, checkpoints: &[Checkpoint]) -> Vec<ChainsAtTime> {
+    let heads = published_heads(state, node.id).unwrap_or_default();
+    let published = heads.chains.map(|chain| {
+        let first = if heads.raft_id == 0 { u64::MAX } else { chain.first };
+        // Clear `broken_at`, so that a break in the hash chain is reported every time, even if it
+        // is already known.
+        Chain { broken_at: 0, first, ..chain }
+    });
+
+    let mut expected = vec![(published, heads.at)];
+    for checkpoint in checkpoints.iter().filter(|checkpoint| checkpoint.node == node.id) {
+        let chains =
+            checkpoint.heads.map(|head| Chain { head, first: u64::MAX, ..Chain::default() });
+        expected.push((chains, checkpoint.at));
+    }
+    expected
 }
 
 async fn fetch_reports(
