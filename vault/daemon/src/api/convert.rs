@@ -11,7 +11,7 @@ use coffer_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
-use coffer_core::secret::{Class, Secret, Version, VersionLabel};
+use coffer_core::secret::{Class, Secret, VersionLabel};
 use coffer_core::service::TaskSpec;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::task::{Task, TaskState};
@@ -279,30 +279,33 @@ pub(super) fn value_with_versions(
     // Every object has a standby version, so show the label only where it is in use.
     let has_standby = object.rotation().is_some() || state.is_standby_granted(object.id);
 
-    let labels_for = |number| {
+    let mut versions = Vec::new();
+    for version in &object.versions {
+        let number = version.number;
+        let mut labels: Vec<_> = object.labels_of(number).map(VersionLabel::to_string).collect();
+        if has_standby && object.standby() == number {
+            labels.push(VersionLabel::standby().to_string());
+        }
+        if canary_version == Some(number) {
+            labels.push(format!("canary={}", object.canary));
+        }
         let status = statuses.iter().find(|status| status.number == number);
-        let deleted =
-            status.filter(|status| !status.is_readable(now)).map(|_| "(deleted)".to_owned());
-        let canary = (canary_version == Some(number)).then(|| format!("canary={}", object.canary));
-        let standby = (has_standby && object.standby() == number).then(VersionLabel::standby);
-        let labels = object.labels_of(number).chain(&standby).map(VersionLabel::to_string);
-        labels.chain(canary).chain(deleted).collect()
-    };
+        if status.is_some_and(|status| !status.is_readable(now)) {
+            labels.push("(deleted)".to_owned());
+        }
 
-    let version = |version: &Version| v1::Version {
-        number: version.number,
-        created_at: nanos(version.created_at),
-        labels: labels_for(version.number),
-        size: if can_read {
-            u64::try_from(version.sealed.value_len()).unwrap_or(u64::MAX)
-        } else {
-            0
-        },
-        is_object: version.form.is_object(),
-    };
+        let size = if can_read { version.sealed.value_len() } else { 0 };
+        versions.push(v1::Version {
+            number,
+            created_at: nanos(version.created_at),
+            labels,
+            size: u64::try_from(size).unwrap_or(u64::MAX),
+            is_object: version.form.is_object(),
+        });
+    }
 
     v1::Secret {
-        versions: object.versions.iter().map(version).collect(),
+        versions,
         rollback_target: state.rollback_targets(object).first().copied().unwrap_or(0),
         ..value(state, rights, class, object)
     }
@@ -336,9 +339,8 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
 
     let mut container =
         task.status.container.as_deref().map(coffer_service_spec::message::encode_container);
-    if let Some(container) =
-        container.as_mut().filter(|_| task.status.state.has_ended() || !can_read)
-    {
+    let hides_ports = task.status.state.has_ended() || !can_read;
+    if hides_ports && let Some(container) = &mut container {
         container.ports.clear();
     }
 
@@ -392,18 +394,16 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         Availability::Drain => v1::Availability::Drain,
     };
 
+    let is_voter = member.is_some_and(|member| member.is_voter && !member.is_gaining_vote);
+    let (state, reachability) = match node.status {
+        NodeStatus::Unknown => (v1::NodeState::Unknown, v1::Reachability::Unknown),
+        NodeStatus::Down => (v1::NodeState::Down, v1::Reachability::Unreachable),
+        NodeStatus::Ready if is_voter => (v1::NodeState::Ready, v1::Reachability::Reachable),
+        NodeStatus::Ready => (v1::NodeState::Ready, v1::Reachability::Unknown),
+    };
     let manager = (node.role == Role::Manager).then(|| v1::ManagerStatus {
         leader: node.raft_id == raft_status.leader,
-        reachability: match node.status {
-            NodeStatus::Down => v1::Reachability::Unreachable,
-            NodeStatus::Ready
-                if member.is_some_and(|member| member.is_voter && !member.is_gaining_vote) =>
-            {
-                v1::Reachability::Reachable
-            }
-            NodeStatus::Ready | NodeStatus::Unknown => v1::Reachability::Unknown,
-        }
-        .into(),
+        reachability: reachability.into(),
         addr: node.addr.clone(),
     });
 
@@ -415,12 +415,7 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         hostname: node.hostname.clone(),
         role: role.into(),
         availability: availability.into(),
-        state: match node.status {
-            NodeStatus::Unknown => v1::NodeState::Unknown,
-            NodeStatus::Down => v1::NodeState::Down,
-            NodeStatus::Ready => v1::NodeState::Ready,
-        }
-        .into(),
+        state: state.into(),
         manager,
         role_obstacle: String::new(),
         engine_version: node.engine_version.clone(),

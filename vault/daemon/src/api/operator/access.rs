@@ -77,17 +77,12 @@ impl Access for Daemon {
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity();
 
-        let limits = manager.remaining_allowances(&context, &rights).into_iter().map(
-            |(operation, remaining)| {
-                let Rate { burst, every_secs } = operation.rate();
-                v1::RateLimit {
-                    operation: operation.display_name().to_owned(),
-                    remaining,
-                    burst,
-                    every_secs,
-                }
-            },
-        );
+        let mut limits = Vec::new();
+        for (operation, remaining) in manager.remaining_allowances(&context, &rights) {
+            let Rate { burst, every_secs } = operation.rate();
+            let operation = operation.display_name().to_owned();
+            limits.push(v1::RateLimit { operation, remaining, burst, every_secs });
+        }
 
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
@@ -99,7 +94,7 @@ impl Access for Daemon {
             session_until: rights.session().map_or(0, |session| nanos(session.until)),
             identity_until: identity.map_or(0, |identity| expiry_to_nanos(identity.until)),
             cluster_id: manager.membership().cluster.to_string(),
-            limits: limits.collect(),
+            limits,
             now: nanos(manager.now()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
@@ -116,13 +111,14 @@ impl Access for Daemon {
 
         let policy = view.state.policy();
         let now = manager.now();
-        let mut rights = manager.rights(&view.state, &context);
-        let caller_rights = rights.clone();
-        if !subject.is_empty() {
+        let caller_rights = manager.rights(&view.state, &context);
+        let rights = if subject.is_empty() {
+            caller_rights.clone()
+        } else {
             caller_rights.require(&right_to_query(&required)).or_status()?;
-            rights = policy
-                .rights_of_subject(policy.require_subject(&name_from(&subject)?).or_status()?, now);
-        }
+            let subject = name_from(&subject)?;
+            policy.rights_of_subject(policy.require_subject(&subject).or_status()?, now)
+        };
 
         let allowed = rights.require(&required).is_ok();
         let mut response = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
@@ -256,12 +252,8 @@ impl Access for Daemon {
         let action = Action::Access(PolicyChange::Identity(Box::new(change)));
         view.state.authorize(&rights, &action, manager.now()).or_status()?;
 
-        let line = login::build_login_line(
-            &manager,
-            login::resolve_login_addr(&manager, &view.state, &addr)?,
-            Some(code),
-        )
-        .await?;
+        let addr = login::resolve_login_addr(&manager, &view.state, &addr)?;
+        let line = login::build_login_line(&manager, addr, Some(code)).await?;
 
         let invited_until = nanos(manager.now().plus(INVITATION_NS));
         let index = manager.act_for(context, action).await?.index;

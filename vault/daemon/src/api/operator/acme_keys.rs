@@ -41,6 +41,7 @@ impl AcmeKeys for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let keys = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
         let visible = keys.filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()));
+        let may_see_credentials = rights.may(Verb::See, Kind::Access, "*");
         let now = self.manager()?.wall_time();
 
         let keys = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
@@ -51,17 +52,11 @@ impl AcmeKeys for Daemon {
             uses: key.uses,
             uses_max: key.spec.uses_max,
             expires_at: key.expiry_secs,
-            creator: key
-                .creator
-                .as_ref()
-                .map_or("root", |creator| creator.name.as_str())
-                .to_owned(),
-            credential: key
-                .origin
-                .credential
-                .as_ref()
-                .filter(|_| rights.may(Verb::See, Kind::Access, "*"))
-                .map_or_default(ToString::to_string),
+            creator: key.creator.as_ref().map_or("root", |user| user.name.as_str()).to_owned(),
+            credential: match &key.origin.credential {
+                Some(credential) if may_see_credentials => credential.to_string(),
+                _ => String::new(),
+            },
             from: key.origin.from.iter().map(ToString::to_string).collect(),
             status: view.state.acme_key_status(key, now).to_string(),
         });

@@ -1,5 +1,7 @@
 //! The `Events` service, which streams changes to objects.
 
+use std::collections::BTreeMap;
+
 use coffer_core::access::{Kind, Verb};
 use coffer_core::state::event::{Change, Event, EventAction};
 use coffer_core::time::Timestamp;
@@ -127,11 +129,11 @@ fn message(event: Event) -> v1::Event {
         EventAction::Remove => "remove",
     };
 
-    let to_pairs = |change: &Change| {
-        let Change { attribute: field, old, new } = change.clone();
-        [(format!("{field}.old"), old), (format!("{field}.new"), new)]
-    };
-    let changes = event.changes.iter().flat_map(|changes| changes.iter());
+    let mut changes = BTreeMap::new();
+    for Change { attribute, old, new } in event.changes.iter().flat_map(|changes| changes.iter()) {
+        changes.insert(format!("{attribute}.old"), old.clone());
+        changes.insert(format!("{attribute}.new"), new.clone());
+    }
 
     v1::Event {
         index: event.index,
@@ -140,7 +142,7 @@ fn message(event: Event) -> v1::Event {
         action: action.to_owned(),
         id: event.id.to_string(),
         name: event.name.to_string(),
-        changes: changes.flat_map(to_pairs).collect(),
+        changes,
         is_by_root: event.is_by_root,
     }
 }

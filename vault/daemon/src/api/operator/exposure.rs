@@ -151,33 +151,18 @@ pub(super) async fn change_case(
     let context = request_context(&request, &[])?;
     let (manager, view, rights) = daemon.view_for(&request).await?;
     let _slot = Slot::take(&rights)?;
-    let change = request.get_ref().change();
-    let v1::ChangeCaseRequest { subject, since, items, note, dry_run, .. } = request.into_inner();
-    if items.len() > PATTERNS_MAX {
-        return Err(invalid(format_args!(
-            "name at most {PATTERNS_MAX} items at a time, or use a pattern"
-        )));
-    }
-    if note.len() > NOTE_BYTES_MAX || note.contains(char::is_control) {
-        return Err(invalid(format_args!(
-            "a reason must be one line of at most {NOTE_BYTES_MAX} bytes"
-        )));
-    }
-    if matches!(change, Change::Accept | Change::AcceptGap) && note.trim().is_empty() {
-        return Err(invalid(
-            "accepting a risk needs a reason, which the auditor's report will show",
-        ));
-    }
-    if dry_run && matches!(change, Change::Open | Change::AcceptGap | Change::Remove) {
-        return Err(invalid("only a decision about items has a dry run"));
-    }
+    let request = request.into_inner();
+    validate_change(&request)?;
+    let change = request.change();
+    let v1::ChangeCaseRequest { subject, since, items, note, dry_run, .. } = request;
 
     let act = |action| manager.act_for(context.clone(), Action::Case(action));
     let mut response = v1::ChangeCaseResponse::default();
     let decision = match change {
         Change::Unspecified => return Err(invalid("this version does not know that change")),
         Change::AcceptGap => {
-            return Ok(act(CaseAction::AcceptGap(note)).await.map(|_| response)?);
+            act(CaseAction::AcceptGap(note)).await?;
+            return Ok(response);
         }
         Change::Open => {
             let subject = rights.find_subject(&view.state, &subject).or_status()?;
@@ -209,23 +194,52 @@ pub(super) async fn change_case(
         Change::Rotate => Some(Decision::Rotate),
         Change::Force => Some(Decision::Force),
     };
+
     let report = find_report(&manager, &view, &rights, subject, None).await?;
     let missing =
         || Status::not_found("this subject has no case. See 'coffer exposure ls', or open one");
     response.case = report.case.as_ref().ok_or_else(missing)?.number;
     let Some(decision) = decision else {
-        return Ok(act(CaseAction::Remove(response.case)).await.map(|_| response)?);
+        act(CaseAction::Remove(response.case)).await?;
+        return Ok(response);
     };
+
     let Decided { mut changed, mut problems } = if dry_run {
         decision.preview(&view.state, &rights, &report, &items)?
     } else {
         manager.decide_items(&context, &view.state, &report, decision, &items, &note).await?
     };
+
     response.changed_count = count(changed.len());
     changed.truncate(PATTERNS_MAX);
     problems.dedup();
     problems.truncate(PATTERNS_MAX);
     Ok(v1::ChangeCaseResponse { changed, problems, ..response })
+}
+
+fn validate_change(request: &v1::ChangeCaseRequest) -> Result<(), Status> {
+    let v1::ChangeCaseRequest { items, note, dry_run, .. } = request;
+    if items.len() > PATTERNS_MAX {
+        return Err(invalid(format_args!(
+            "name at most {PATTERNS_MAX} items at a time, or use a pattern"
+        )));
+    }
+    if note.len() > NOTE_BYTES_MAX || note.contains(char::is_control) {
+        return Err(invalid(format_args!(
+            "a reason must be one line of at most {NOTE_BYTES_MAX} bytes"
+        )));
+    }
+
+    let change = request.change();
+    if matches!(change, Change::Accept | Change::AcceptGap) && note.trim().is_empty() {
+        return Err(invalid(
+            "accepting a risk needs a reason, which the auditor's report will show",
+        ));
+    }
+    if *dry_run && matches!(change, Change::Open | Change::AcceptGap | Change::Remove) {
+        return Err(invalid("only a decision about items has a dry run"));
+    }
+    Ok(())
 }
 
 async fn find_report(
@@ -276,11 +290,9 @@ async fn find_reads(
 
     loop {
         let page = files.page(request.clone(), is_root).await?;
-        let records = page
-            .records
-            .into_iter()
-            .filter(|record| record.outcome == 0 && record.login.contains(token));
-        for object in records.flat_map(|record| record.objects) {
+        let records = page.records.into_iter();
+        let matching = records.filter(|record| record.outcome == 0 && record.login.contains(token));
+        for object in matching.flat_map(|record| record.objects) {
             reads.entry(object.id).or_default().insert(object.version);
         }
 

@@ -34,8 +34,8 @@ impl v1::kv_server::Kv for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let state = &view.state;
         // Record the secret first, so that the audit finds a denied read by its name.
-        if let Some((audited, secret)) =
-            context.audited.as_ref().zip(state.secrets().by_name(&name.folded()))
+        if let Some(audited) = &context.audited
+            && let Some(secret) = state.secrets().by_name(&name.folded())
         {
             *audited.objects.lock() = vec![secret.id];
         }
@@ -119,10 +119,8 @@ impl v1::kv_server::Kv for Daemon {
                 secret.versions.iter().map(|version| version.number).filter(is_requested).collect();
             Ok((!numbers.is_empty()).then_some(KvAction::Mark(key, mark, numbers)))
         };
-
-        Ok(change_response(
-            &self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?,
-        ))
+        let change = self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?;
+        Ok(change_response(&change))
     }
 
     async fn inspect(&self, request: Request<v1::KvPath>) -> Reply<v1::KvMetadata> {
@@ -163,33 +161,25 @@ impl v1::kv_server::Kv for Daemon {
             .map_err(RequestError::from)?;
 
         let prepare = |state: &State, key: Key| {
-            let mut labels = labels.clone();
-            if merge {
-                let secret = state
-                    .secrets()
-                    .get(key.id)
-                    .ok_or_else(|| CallError::from(not_found_error(&name)))?;
-                let mut merged = secret.labels.as_map().clone();
-                merged.extend(labels.unwrap_or_default().as_map().clone());
-                merged.retain(|key, _| !label_rm.contains(key));
-                labels = Some(Labels::parse(merged).map_err(CallError::from)?)
-                    .filter(|merged| *merged != secret.labels);
-            }
+            let labels = if merge {
+                let secret = state.secrets().get(key.id);
+                let secret = secret.ok_or_else(|| CallError::from(not_found_error(&name)))?;
+                merge_labels(&secret.labels, labels.as_ref(), &label_rm)?
+            } else {
+                labels.clone()
+            };
             Ok(Some(KvAction::Configure(key, rules, labels)))
         };
-
-        Ok(change_response(
-            &self.manager()?.change_key(context, Verb::Write, &name, prepare).await?,
-        ))
+        let change = self.manager()?.change_key(context, Verb::Write, &name, prepare).await?;
+        Ok(change_response(&change))
     }
 
     async fn remove(&self, request: Request<v1::KvPath>) -> Reply<v1::ChangeResponse> {
         let context = request_context(&request, &[])?;
         let name = kv::parse_path(&request.get_ref().path).or_status()?;
         let prepare = |_: &State, key: Key| Ok(key.seen.is_some().then_some(KvAction::Remove(key)));
-        Ok(change_response(
-            &self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?,
-        ))
+        let change = self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?;
+        Ok(change_response(&change))
     }
 
     async fn list(&self, request: Request<v1::KvListRequest>) -> Reply<v1::KvListResponse> {
@@ -208,6 +198,19 @@ impl v1::kv_server::Kv for Daemon {
     }
 }
 
+/// Returns the labels after adding and removing some, or `None` if that changes nothing.
+fn merge_labels(
+    current: &Labels,
+    added: Option<&Labels>,
+    removed: &BTreeSet<String>,
+) -> Result<Option<Labels>, CallError> {
+    let mut merged = current.as_map().clone();
+    merged.extend(added.into_iter().flat_map(|added| added.as_map().clone()));
+    merged.retain(|key, _| !removed.contains(key));
+    let merged = Labels::parse(merged)?;
+    Ok((merged != *current).then_some(merged))
+}
+
 /// Reads a version, or the current one if `number` is 0.
 async fn read(
     manager: &Manager,
@@ -224,17 +227,15 @@ async fn read(
 
     let is_readable = response.version.is_some_and(|version| version.is_readable);
     if let Some(version) = secret.version(number).filter(|_| is_readable) {
-        let value = manager.read_version(context.clone(), state, secret, number).await.map_err(
-            |error| match error {
-                // The caller has since lost its right, which must not be reported as "not found".
-                CallError::Refused(Refusal::Access(refusal))
-                    if refusal.kind == RefusalKind::NotFound =>
-                {
-                    Refusal::from(RefusalKind::Denied.with_message(refusal.text)).into()
-                }
-                other => other,
-            },
-        )?;
+        let value = match manager.read_version(context.clone(), state, secret, number).await {
+            // The caller has since lost its right, which must not be reported as "not found".
+            Err(CallError::Refused(Refusal::Access(refusal)))
+                if refusal.kind == RefusalKind::NotFound =>
+            {
+                return Err(RefusalKind::Denied.with_message(refusal.text).into());
+            }
+            other => other?,
+        };
         response.data = kv::as_object(version, value).expose().to_vec();
     }
     Ok(response)

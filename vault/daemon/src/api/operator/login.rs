@@ -200,8 +200,8 @@ async fn create_session(
             verifier: grant.pkce_verifier.into(),
             redirect_port: (port != 0).then_some(port),
         };
-        return match Box::pin(manager.log_in_by_oidc(context, attempt, &grant, &jwt_request)).await
-        {
+        let logging_in = manager.log_in_by_oidc(context, attempt, &grant, &jwt_request);
+        return match Box::pin(logging_in).await {
             Err(JwtLoginError::Pending { slows_down }) if port == 0 => {
                 Ok(Progress::Pending { slows_down })
             }

@@ -144,12 +144,10 @@ async fn stream_remote(
             since: i64::try_from(range.since).unwrap_or(i64::MAX),
         };
         let call = peers::logs(manager.dialer(), node.id.as_str(), request);
-        let response = timeout(WORKER_CALL_MAX, call).await;
-        let response =
-            response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
-        let error = match response {
-            Ok(stream) => relay(stream, &mut range, &chunks).await.err(),
-            Err(status) => Some(status),
+        let error = match timeout(WORKER_CALL_MAX, call).await {
+            Ok(Ok(stream)) => relay(stream, &mut range, &chunks).await.err(),
+            Ok(Err(status)) => Some(status),
+            Err(_) => Some(Status::deadline_exceeded("the request timed out")),
         };
 
         let view = manager.consensus().view();
@@ -290,13 +288,7 @@ async fn stream_worker_logs(
         }
 
         if !range.follow {
-            while let Some(joined) = requests.responses.join_next().await {
-                let incomplete = joined.ok().filter(|result| !result.is_complete);
-                let node =
-                    incomplete.and_then(|result| view.state.tasks().get(*result.tasks.first()?));
-                let node = node.and_then(|task| view.state.node(task.node));
-                missing.extend(node.map(|node| node.hostname.clone()));
-            }
+            missing.extend(requests.wait_for_all(&view.state).await);
             return missing;
         }
 
@@ -350,19 +342,29 @@ impl WorkerRequests {
         pending
     }
 
+    /// Waits for all responses, and returns the hostnames of the workers that did not finish.
+    async fn wait_for_all(&mut self, state: &State) -> Vec<String> {
+        let mut incomplete = Vec::new();
+        while let Some(joined) = self.responses.join_next().await {
+            let Ok(WorkerResult { tasks, is_complete: false, .. }) = joined else { continue };
+            let task = tasks.first().and_then(|id| state.tasks().get(*id));
+            let node = task.and_then(|task| state.node(task.node));
+            incomplete.extend(node.map(|node| node.hostname.clone()));
+        }
+        incomplete
+    }
+
     /// Handles a finished request. If the node disconnected or did not know a task yet, the task is
     /// requested again.
     fn handle_result(&mut self, result: Option<WorkerResult>, state: &State) {
-        let has_ended = |task: &&TaskId| {
-            let task = state.tasks().get(**task);
-            task.is_none_or(|task| task.status.state.has_ended())
-        };
-        let is_complete = result.as_ref().is_some_and(|result| result.is_complete);
-        let tasks = result.iter().flat_map(|result| &result.tasks);
-        for task in tasks.filter(|task| !is_complete || !has_ended(task)) {
-            self.requested.remove(task);
-            let last_timestamp = result.as_ref().map_or(0, |result| result.last);
-            self.since.insert(*task, last_timestamp.saturating_add(1));
+        let Some(WorkerResult { tasks, last, is_complete }) = result else { return };
+        for id in tasks {
+            let has_ended = state.tasks().get(id).is_none_or(|task| task.status.state.has_ended());
+            if is_complete && has_ended {
+                continue;
+            }
+            self.requested.remove(&id);
+            self.since.insert(id, last.saturating_add(1));
         }
     }
 }

@@ -31,9 +31,11 @@ impl Registrations for Daemon {
         let required = RequiredRight::new(Verb::Register, Kind::Service, spec.service.as_str());
         rights.require(&required).or_status()?;
 
-        worker_address(spec.address.unwrap_or(agent), Some(agent)).ok_or_else(|| {
-            Status::invalid_argument("invalid Address: use one that other machines can reach")
-        })?;
+        if worker_address(spec.address.unwrap_or(agent), Some(agent)).is_none() {
+            return Err(Status::invalid_argument(
+                "invalid Address: use one that other machines can reach",
+            ));
+        }
 
         // Whoever can forge a forwarded address could otherwise aim probes at any host.
         let is_forwarded = context.actor.as_ref().is_some_and(|actor| actor.balancer.is_some());
@@ -41,9 +43,9 @@ impl Registrations for Daemon {
             return Err(invalid(InstanceError::ForwardedAddress));
         }
         let ports = view.state.reserved_ports(&self.local_ports());
-        spec.probes()
-            .try_for_each(|probe| probe.require_allowed(agent, &ports))
-            .map_err(invalid)?;
+        for probe in spec.probes() {
+            probe.require_allowed(agent, &ports).map_err(invalid)?;
+        }
 
         let serial = ObjectId::from_entropy(entropy::random());
         manager.register(context, view, Registration { serial, owner, agent, spec }).await?;

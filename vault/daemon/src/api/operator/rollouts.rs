@@ -73,22 +73,24 @@ fn rollout(
     keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| group.holders.iter().map(urgency).max());
     let share = per_group_limit(groups.iter().map(|(_, group)| group.holders.len()).collect());
 
-    let describe = |(name, mut group): (String, HolderGroup)| {
+    let mut messages = Vec::new();
+    for (name, mut group) in groups {
+        // Count all holders before most of them are dropped.
         let tally = Some(tally([&group], target));
-        let is_visible = !name.is_empty();
         keep_most_urgent(&mut group.holders, share, urgency);
+
+        let is_visible = !name.is_empty();
         let service = state.service_named(&name);
-        v1::RolloutGroup {
+        messages.push(v1::RolloutGroup {
             is_volume: service.is_some_and(|service| service.spec.is_volume()),
             is_removed: is_visible && service.is_none(),
             holders: group.holders.iter().map(|member| holder(state, member, is_visible)).collect(),
             name,
             tally,
-        }
-    };
-    let groups = groups.into_iter().map(describe).collect();
+        });
+    }
 
-    v1::Rollout { value: Some(value), target, tally: Some(total), groups }
+    v1::Rollout { value: Some(value), target, tally: Some(total), groups: messages }
 }
 
 /// Merges the services that the caller may not see into one unnamed group. Leaving them out would

@@ -331,28 +331,25 @@ async fn change_secrets(
         )));
     }
 
-    let transfers = [(Transfer::Move, moved), (Transfer::Copy, copied)].into_iter().flat_map(
-        |(transfer, pairs)| {
-            pairs
-                .into_iter()
-                .map(move |pair| Ok((transfer, pair.source, SecretName::parse(&pair.target)?)))
-        },
-    );
-    let changes = SecretChanges {
-        created: created
-            .into_iter()
-            .map(|value| parse_draft(class, value))
-            .collect::<Result<_, _>>()?,
-        rotated: versions
-            .into_iter()
-            .map(|version| parse_version(class, version))
-            .collect::<Result<_, _>>()?,
+    let mut changes = SecretChanges {
         removed,
         restored,
         seen_index: (seen_index != 0).then_some(seen_index),
-        transfers: transfers.collect::<Result<_, RequestError>>()?,
         is_dry_run: dry_run,
+        ..SecretChanges::default()
     };
+    for value in created {
+        changes.created.push(parse_draft(class, value)?);
+    }
+    for version in versions {
+        changes.rotated.push(parse_version(class, version)?);
+    }
+    for (transfer, pairs) in [(Transfer::Move, moved), (Transfer::Copy, copied)] {
+        for pair in pairs {
+            let target = SecretName::parse(&pair.target).map_err(RequestError::from)?;
+            changes.transfers.push((transfer, pair.source, target));
+        }
+    }
 
     let has_options = keep_pending || only_changed || merge || canary > 0 || !label.is_empty();
     if has_options || !class.is_secret() {

@@ -164,8 +164,8 @@ pub(super) fn encode_subject(
 
     let can_see_all = rights.may(Verb::See, Kind::Access, "*");
     let Some(identity) = identity.filter(|_| can_see_all) else {
-        return Some(subject)
-            .filter(|subject| !subject.bindings.is_empty() || can_see_all && !name.is_built_in());
+        let is_listed = !subject.bindings.is_empty() || can_see_all && !name.is_built_in();
+        return is_listed.then_some(subject);
     };
 
     let sessions = state.policy().sessions_of(identity, now);

@@ -320,19 +320,19 @@ impl Swarm for Daemon {
             return Err(Status::invalid_argument("no changes were specified"));
         }
         if dry_run {
-            if settings.is_empty() {
-                return would_change(&manager, &context, Some("change autolock")).await;
-            }
-            return would_change(&manager, &context, Some("change the settings of the cluster"))
-                .await;
+            let change = if settings.is_empty() {
+                "change autolock"
+            } else {
+                "change the settings of the cluster"
+            };
+            return would_change(&manager, &context, Some(change)).await;
         }
 
         // Both changes require the same permission, so a denial cannot leave the update half
         // applied.
         if !settings.is_empty() {
-            manager
-                .act_for(context.clone(), Action::Cluster(ClusterAction::Configure(settings)))
-                .await?;
+            let action = Action::Cluster(ClusterAction::Configure(settings));
+            manager.act_for(context.clone(), action).await?;
         }
 
         let new_key = match autolock {

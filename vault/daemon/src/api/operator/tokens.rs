@@ -23,9 +23,8 @@ impl Tokens for Daemon {
             v1::NodeRole::Worker => Role::Worker,
             v1::NodeRole::Manager => Role::Manager,
         };
-        let ttl_secs = request.ttl_secs;
-        let uses_max = request.uses;
-        let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: None };
+        let v1::CreateTokenRequest { ttl_secs, uses, .. } = request;
+        let options = JoinTokenOptions { role, ttl_secs, uses_max: uses, returning: None };
 
         let manager = self.manager()?;
         let created = manager.create_token(context, options).await;

@@ -104,7 +104,9 @@ pub(super) async fn add_login(
             change.add_login = Some(Login::Jwt(JwtLogin::parse(&text).map_err(invalid)?));
         }
         Method::Token(requested) => {
-            (secret, change.add_token) = Some(new_token(&requested, manager.now())?).unzip();
+            let (token_secret, token) = new_token(&requested, manager.now())?;
+            secret = Some(token_secret);
+            change.add_token = Some(token);
         }
     }
     let token = change.add_token.as_ref().map(encode_token);
@@ -119,12 +121,8 @@ pub(super) async fn add_login(
     let line = if has_only_consul && token.is_some() && addr.is_empty() {
         String::new()
     } else {
-        login::build_login_line(
-            manager,
-            login::resolve_login_addr(manager, &view.state, &addr)?,
-            None,
-        )
-        .await?
+        let addr = login::resolve_login_addr(manager, &view.state, &addr)?;
+        login::build_login_line(manager, addr, None).await?
     };
 
     Ok(v1::AddLoginResponse {

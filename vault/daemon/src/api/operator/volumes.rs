@@ -177,11 +177,13 @@ async fn prepare_spec(
     rights.require(&RequiredRight { is_volume: true, ..required }).or_status()?;
 
     for reference in BTreeSet::from_iter(references) {
-        let id = NodeId::parse(&reference).ok().filter(|id| listed.contains(id));
-        let id = id.map_or_else(|| find_node(manager, state, &reference), Ok)?;
-        if state
-            .node(id)
-            .is_some_and(|node| node.hostname == reference && !node.has_confirmed_hostname())
+        let id = match NodeId::parse(&reference) {
+            Ok(id) if listed.contains(&id) => id,
+            _ => find_node(manager, state, &reference)?,
+        };
+        if let Some(node) = state.node(id)
+            && node.hostname == reference
+            && !node.has_confirmed_hostname()
         {
             return Err(Status::failed_precondition(format!(
                 "node {id} calls itself {reference}, which any worker could. If that is right, use its ID, or run: coffer node confirm {id}"

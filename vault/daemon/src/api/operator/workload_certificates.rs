@@ -53,16 +53,11 @@ impl Certs for Daemon {
 
         let is_match = |record: &Record| {
             let request = &record.request;
-            let matches_filter = |filter, value: &str| {
-                non_empty(filter).is_none_or(|filter| filter.eq_ignore_ascii_case(value))
-            };
+            let service = request.variables.service.as_deref().unwrap_or_default();
             rights.can_see_certificate(record)
                 && name.as_ref().is_none_or(|name| request.names.contains(name))
                 && matches_filter(&query.profile, &request.profile)
-                && matches_filter(
-                    &query.service,
-                    request.variables.service.as_deref().unwrap_or_default(),
-                )
+                && matches_filter(&query.service, service)
         };
         let after = non_empty(&query.after).map(parse_position).transpose()?;
 
@@ -187,13 +182,8 @@ fn worst_holder(state: &State, cert: &TaskCertificateState<'_>, now_secs: u64) -
         return v1::TaskCert::default();
     };
     let reason = worst.cause.as_ref().map(|_| {
-        format!(
-            "{} {} on {}: {}",
-            worst.kind,
-            worst.name,
-            state.node_name(worst.node),
-            worst.reason()
-        )
+        let node = state.node_name(worst.node);
+        format!("{} {} on {node}: {}", worst.kind, worst.name, worst.reason())
     });
     v1::TaskCert {
         state: worst.state.as_str().to_owned(),
@@ -265,6 +255,10 @@ fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
+fn matches_filter(filter: &str, value: &str) -> bool {
+    filter.is_empty() || filter.eq_ignore_ascii_case(value)
+}
+
 fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
@@ -278,12 +272,8 @@ fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
     let mut names = if request.names.is_empty() {
         csr.names().map_err(invalid)?
     } else {
-        request
-            .names
-            .iter()
-            .map(|name| Name::parse(name))
-            .collect::<Result<_, _>>()
-            .map_err(invalid)?
+        let parsed = request.names.iter().map(|name| Name::parse(name).map_err(invalid));
+        parsed.collect::<Result<_, _>>()?
     };
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
