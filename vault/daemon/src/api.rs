@@ -36,7 +36,7 @@ mod watch;
 use std::future::pending;
 use std::sync::Arc;
 
-use coffer_compat_docker::{Backend, Calls, CancellationShield, Engine, NodeState};
+use coffer_compat_docker::{Backend, Calls, Engine, NodeState};
 use coffer_os::entropy;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
@@ -63,8 +63,10 @@ pub(crate) async fn serve(
     daemon: Arc<Daemon>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
-    let [(owner, owner_incoming), (grpc, caller_incoming), (logins, login_incoming)] =
-        [(); 3].map(|()| listener::incoming());
+    let (owner, owner_incoming) = listener::incoming();
+    let (grpc, caller_incoming) = listener::incoming();
+    let (logins, login_incoming) = listener::incoming();
+
     let is_rootless = daemon.is_rootless();
     let gate = authorize::GateLayer::new(Arc::clone(&daemon));
     let vault = compat::CompatServer::new(&daemon, gate.clone());
@@ -138,27 +140,33 @@ fn docker_handler(
         let peer = connection.connect_info();
         let caller = authorize::classify_caller(&peer, daemon.is_rootless());
         let key = (!caller.owns_daemon()).then_some(peer.counted_as);
-        let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        let [quota, lists] = [&vault.gate.quotas, &vault.gate.queues]
-            .map(|pool| key.map_or_else(unlimited, |key| pool.for_caller(key)));
+
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
         let Ok(other_end) = connection.prepare_http1() else { return };
-        let calls = vault.gate.calls();
-        let vault = Arc::clone(&vault).handler(peer.clone());
-        let calls = calls.map_request(move |mut request: Request<Body>| {
+
+        let quota_in = |pool: &quota::Quotas| match key {
+            Some(key) => pool.for_caller(key),
+            None => Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+        };
+        let vault_api = Arc::clone(&vault).handler(peer.clone());
+        let calls = vault.gate.calls().map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(peer.clone());
             request
         });
-        let engine = engine.clone().filter(|_| caller.owns_daemon());
-        let calls = Calls::new(calls);
         let completions = daemon.completions.clone();
-        let protect: CancellationShield =
-            Arc::new(move |change| Box::pin(completions.protect(change)));
         let node = Arc::clone(&daemon);
-        let random = entropy::random;
-        let node_state = Arc::new(move || node_state(&node));
-        let backend = Backend { calls, node_state, engine, random, quota, lists, protect, vault };
+        let backend = Backend {
+            calls: Calls::new(calls),
+            node_state: Arc::new(move || node_state(&node)),
+            engine: engine.clone().filter(|_| caller.owns_daemon()),
+            random: entropy::random,
+            quota: quota_in(&vault.gate.quotas),
+            lists: quota_in(&vault.gate.queues),
+            protect: Arc::new(move |change| Box::pin(completions.protect(change))),
+            vault: vault_api,
+        };
+
         let serving = async move {
             tokio::select! {
                 () = coffer_compat_docker::serve(connection, backend) => {}

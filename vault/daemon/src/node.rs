@@ -353,34 +353,7 @@ impl Daemon {
         let listen = self.config.advertise.is_none().then_some(self.config.listen);
         manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
 
-        tokio::spawn(controllers::run(Scheduler::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(AbandonedRuns::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(FeatureLevel, Arc::clone(&manager)));
-        tokio::spawn(data_key_rotation::sync_data_keys(Arc::clone(&manager)));
-        tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(SecretRotation, Arc::clone(&manager)));
-        tokio::spawn(controllers::run(Cases::default(), Arc::clone(&manager)));
-        let checks =
-            controllers::instance_checks::InstanceChecks::with_excluded_ports(self.local_ports());
-        tokio::spawn(controllers::run(checks, Arc::clone(&manager)));
-        tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(&manager)));
-        tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
-        tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(WorkloadCa, Arc::clone(&manager)));
-        tokio::spawn(controllers::run(TrashExpiry, Arc::clone(&manager)));
-        tokio::spawn(controllers::run(RootRotation, Arc::clone(&manager)));
-        tokio::spawn(worker_role::run_manager(Weak::clone(&self.weak_self), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(BackupSchedule::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(AuditHeads::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(PeerPoll::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(Timekeeper::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(StoredCertificates::default(), Arc::clone(&manager)));
-        tokio::spawn(node_sessions::maintain_sessions(Arc::clone(&manager)));
-        tokio::spawn(node_sessions::send_assignments(Arc::clone(&manager)));
-        tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
-        tokio::spawn(crate::webhook::notify(Arc::clone(&manager)));
-
+        self.spawn_controllers(&manager);
         let description = self.manager_description(addr);
         let silent_since = self.engine_silent_since.clone();
         tokio::spawn(manager_address::announce(Arc::clone(&manager), description, silent_since));
@@ -398,14 +371,43 @@ impl Daemon {
             stopped.wait_for(|stop| *stop).await.ok();
         });
         let server = (self.config.serve_nodes)(port, tls, rpc_handler, daemon, stopped);
-        let server = async move {
+        let port = tokio::spawn(async move {
             if let Err(error) = server.await {
                 tracing::error!(%error, "the node port server failed");
             }
-        };
-
-        let port = tokio::spawn(server);
+        });
         *self.node_port_task.lock().await = Some(NodePortTask { stop, port });
+    }
+
+    /// Starts the loops that run until the manager stops.
+    fn spawn_controllers(&self, manager: &Arc<Manager>) {
+        tokio::spawn(controllers::run(Scheduler::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(AbandonedRuns::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(FeatureLevel, Arc::clone(manager)));
+        tokio::spawn(data_key_rotation::sync_data_keys(Arc::clone(manager)));
+        tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(SecretRotation, Arc::clone(manager)));
+        tokio::spawn(controllers::run(Cases::default(), Arc::clone(manager)));
+        let checks =
+            controllers::instance_checks::InstanceChecks::with_excluded_ports(self.local_ports());
+        tokio::spawn(controllers::run(checks, Arc::clone(manager)));
+        tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(manager)));
+        tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(manager)));
+        tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(WorkloadCa, Arc::clone(manager)));
+        tokio::spawn(controllers::run(TrashExpiry, Arc::clone(manager)));
+        tokio::spawn(controllers::run(RootRotation, Arc::clone(manager)));
+        tokio::spawn(worker_role::run_manager(Weak::clone(&self.weak_self), Arc::clone(manager)));
+        tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(BackupSchedule::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(AuditHeads::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(PeerPoll::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(Timekeeper::default(), Arc::clone(manager)));
+        tokio::spawn(controllers::run(StoredCertificates::default(), Arc::clone(manager)));
+        tokio::spawn(node_sessions::maintain_sessions(Arc::clone(manager)));
+        tokio::spawn(node_sessions::send_assignments(Arc::clone(manager)));
+        tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(manager)));
+        tokio::spawn(crate::webhook::notify(Arc::clone(manager)));
     }
 
     /// Returns this node's manager, or the reason that there is none.

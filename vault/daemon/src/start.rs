@@ -236,8 +236,9 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let credentials = credentials::serve(&run_dir, volumes.as_ref(), &supervisor);
     let podman =
         volumes.as_ref().map(Volumes::serve_podman).transpose().map_err(StartError::Volumes)?;
-    let driver = volumes.as_ref().filter(|_| serves_docker);
-    driver.map_or(Ok(()), Volumes::serve_docker).map_err(StartError::Volumes)?;
+    if serves_docker && let Some(volumes) = &volumes {
+        volumes.serve_docker().map_err(StartError::Volumes)?;
+    }
 
     supervisor.notify_serving();
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
@@ -259,7 +260,9 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         () = drain(drained, &daemon) => Ok(()),
     };
 
-    volumes.as_deref().map(Volumes::stop_serving);
+    if let Some(volumes) = &volumes {
+        volumes.stop_serving();
+    }
     drop((credentials, podman));
     if let Some(server) = metrics {
         server.stop().await;

@@ -52,11 +52,8 @@ impl Acme for Daemon {
         request: Request<v1::AcmeRequest>,
     ) -> Result<Response<v1::AcmeResponse>, Status> {
         // A direct caller could claim any URL, and so relay a request signed for another server.
-        if request
-            .extensions()
-            .get::<Peer>()
-            .is_none_or(|peer| peer.proof != Some(Proof::Anonymous))
-        {
+        let peer = request.extensions().get::<Peer>();
+        if peer.is_none_or(|peer| peer.proof != Some(Proof::Anonymous)) {
             return Err(Status::permission_denied("send ACME requests to /acme/ over HTTPS"));
         }
 

@@ -170,25 +170,7 @@ async fn accept(
 ) -> Connection {
     let permit = Arc::clone(permits).acquire_owned().await.ok();
     loop {
-        let accepted = socket.accept().await.and_then(|(stream, _)| {
-            let peer = stream.peer_cred()?;
-            let uid = peer.uid();
-            let pid = peer.pid();
-            let peer = Peer {
-                uid,
-                pid,
-                counted_as: LimitKey::User(accounting_uid(uid)),
-                proof: None,
-                source: None,
-                login_user: login_user::look_up(pid, uid),
-            };
-            // Register the socket with the runtime that serves it, or each message would wake two
-            // threads.
-            let stream = stream.into_std()?;
-            let runtime = runtime_for(&peer);
-            let _guard = runtime.enter();
-            Ok((UnixStream::from_std(stream)?, peer))
-        });
+        let accepted = socket.accept().await.and_then(|(stream, _)| identify(stream, &runtime_for));
         match accepted {
             Ok((stream, peer)) => {
                 let stream = Corked::new(Either::Left(stream));
@@ -202,6 +184,30 @@ async fn accept(
             }
         }
     }
+}
+
+/// Identifies the peer of a new connection, and moves the socket to the runtime that serves it.
+fn identify(
+    stream: UnixStream,
+    runtime_for: impl Fn(&Peer) -> Handle,
+) -> io::Result<(UnixStream, Peer)> {
+    let credentials = stream.peer_cred()?;
+    let uid = credentials.uid();
+    let pid = credentials.pid();
+    let peer = Peer {
+        uid,
+        pid,
+        counted_as: LimitKey::User(accounting_uid(uid)),
+        proof: None,
+        source: None,
+        login_user: login_user::look_up(pid, uid),
+    };
+
+    // If the socket stayed with this runtime, each message would wake two threads.
+    let stream = stream.into_std()?;
+    let runtime = runtime_for(&peer);
+    let _guard = runtime.enter();
+    Ok((UnixStream::from_std(stream)?, peer))
 }
 
 async fn route(mut connection: Connection, servers: Servers) {

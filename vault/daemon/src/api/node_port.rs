@@ -110,20 +110,14 @@ async fn serve(
     let connections =
         ConnectionQueues { main: main_tx, overflow: overflow_tx, strangers: strangers_tx };
 
-    let open_connections = OpenConnections::default();
-    let slots = NodePortSlots::default();
-    let limiter = Arc::clone(&daemon.poll_limiter);
-    let rejections = RejectionLog::default();
-    let weak_daemon = Arc::downgrade(&daemon);
-    let handshaker = Handshaker {
+    let handshaker = Arc::new(Handshaker {
         tls,
-        daemon: weak_daemon,
-        open_connections,
-        slots,
-        poll_limiter: limiter,
-        rejections,
-    };
-    let handshaker = Arc::new(handshaker);
+        daemon: Arc::downgrade(&daemon),
+        open_connections: OpenConnections::default(),
+        slots: NodePortSlots::default(),
+        poll_limiter: Arc::clone(&daemon.poll_limiter),
+        rejections: RejectionLog::default(),
+    });
     let monitored = Arc::clone(&handshaker);
     let manager = daemon.manager().ok();
 

@@ -181,10 +181,8 @@ impl PublicServer {
 
         let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
         else {
-            return error_response(
-                StatusCode::REQUEST_TIMEOUT,
-                "the request body did not arrive in time",
-            );
+            let message = "the request body did not arrive in time";
+            return error_response(StatusCode::REQUEST_TIMEOUT, message);
         };
         let Ok(body) = body else {
             let message = format!("expected a request body of at most {BODY_BYTES_MAX} bytes");

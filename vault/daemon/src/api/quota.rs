@@ -151,7 +151,8 @@ impl MeteredRequest {
         while !data.is_empty() {
             if self.missing > 0 {
                 let consumed = self.missing.min(data.len());
-                (self.missing, data) = (self.missing - consumed, &data[consumed..]);
+                self.missing -= consumed;
+                data = &data[consumed..];
                 continue;
             }
 
@@ -169,7 +170,8 @@ impl MeteredRequest {
 
         self.is_awaited = self.missing > 0 || !self.head.is_empty();
         if !self.is_awaited {
-            (self.timer, self.started_at) = (None, None);
+            self.timer = None;
+            self.started_at = None;
         }
         Ok(())
     }

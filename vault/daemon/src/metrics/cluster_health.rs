@@ -82,7 +82,8 @@ impl ClusterHealth {
         let mut raft_status = manager.consensus().raft_status();
         let local_id = manager.node_id().to_string();
         for member in raft_status.members.iter_mut().filter(|member| member.node_id == local_id) {
-            (member.matched, member.silent_millis) = (Some(raft_status.last_index), Some(0));
+            member.matched = Some(raft_status.last_index);
+            member.silent_millis = Some(0);
         }
 
         let leader = leaders_report(&raft_status, reports);
@@ -119,13 +120,11 @@ impl ClusterHealth {
                 MembershipView::default()
             },
             last_index,
-            managers: managers
-                .iter()
-                // Certificate expiry times are unknown until the first state has been replicated
-                // here.
-                .filter(|_| cluster.is_some())
-                .map(|peer| peer.facts.clone())
-                .collect(),
+            // Certificate expiry times are unknown until the first state has been replicated here.
+            managers: match cluster {
+                Some(_) => managers.iter().map(|peer| peer.facts.clone()).collect(),
+                None => Vec::new(),
+            },
             root_expiry_secs: manager.root_expiry_secs(),
             disk_free: manager.space().free(),
             disk_reserve: RESERVE_BYTES,
@@ -236,56 +235,58 @@ fn managers(
     reports: &PeerReports,
 ) -> Vec<ManagerHealth> {
     let local_id = manager.node_id().to_string();
-    let record = |node_id: &str| NodeId::parse(node_id).ok().and_then(|id| view.state.node(id));
+    let consensus = manager.consensus();
 
-    let health = raft_status.members.iter().map(|member| {
-        let record = record(&member.node_id);
-        let is_local = member.node_id == local_id;
-        let consensus = manager.consensus();
-        let clock = consensus.stamps().offset_of(member.raft_id);
-        let (has_conflict, digests) = match reports.get(&member.node_id) {
-            _ if is_local => (consensus.conflict_index().is_some(), consensus.digests().latest()),
-            Some(PeerReport::Report(report)) => (report.has_conflict, report.digests.clone()),
-            Some(PeerReport::Refusal { .. } | PeerReport::Silence) | None => (false, Vec::new()),
+    let mut managers = Vec::new();
+    for member in &raft_status.members {
+        let id = NodeId::parse(&member.node_id).ok();
+        let record = id.and_then(|id| view.state.node(id));
+        let reply = reports.get(&member.node_id);
+        let mut facts = ManagerFacts {
+            node: id,
+            hostname: record.map_or_else(String::new, |node| node.hostname.clone()),
+            // The cluster cannot rely on a new voter until the existing voters have committed the
+            // change.
+            is_voter: member.is_voter && !member.is_gaining_vote,
+            matched: member.matched,
+            silent_ms: member.silent_millis,
+            stuck_ms: member.stuck_millis,
+            has_other_history: reply == Some(&PeerReport::Refusal { has_other_history: true }),
+            has_missed_call: reply == Some(&PeerReport::Silence),
+            certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
+            certificate_lifetime_secs: view.state.cluster().map_or(0, |cluster| {
+                certificate_lifetime_secs(cluster).min(issued_lifetime_secs(record))
+            }),
+            clock: consensus.stamps().offset_of(member.raft_id),
+            has_conflict: false,
+            digests: Vec::new(),
+            election_timeout: None,
         };
 
-        ManagerHealth {
+        // Only the manager itself knows the rest.
+        let mut has_audit_sink = None;
+        if member.node_id == local_id {
+            facts.clock = Some(ClockOffset::default());
+            facts.has_conflict = consensus.conflict_index().is_some();
+            facts.digests = consensus.digests().latest();
+            facts.election_timeout = Some(raft_status.election_timeout);
+            has_audit_sink = Some(manager.audit().has_working_sink());
+        } else if let Some(PeerReport::Report(report)) = reply {
+            facts.has_conflict = report.has_conflict;
+            facts.digests.clone_from(&report.digests);
+            facts.election_timeout = report.election_timeout;
+            has_audit_sink = Some(report.has_audit_sink);
+        }
+
+        managers.push(ManagerHealth {
             node_id: member.node_id.clone(),
             addr: member.addr.clone(),
             is_leader: Some(member.raft_id) == raft_status.leader,
-            has_audit_sink: match reports.get(&member.node_id) {
-                _ if is_local => Some(manager.audit().has_working_sink()),
-                Some(PeerReport::Report(report)) => Some(report.has_audit_sink),
-                Some(PeerReport::Refusal { .. } | PeerReport::Silence) | None => None,
-            },
-            facts: ManagerFacts {
-                hostname: record.map_or_else(String::new, |node| node.hostname.clone()),
-                // The cluster cannot rely on a new voter until the existing voters have committed
-                // the change.
-                is_voter: member.is_voter && !member.is_gaining_vote,
-                matched: member.matched,
-                silent_ms: member.silent_millis,
-                stuck_ms: member.stuck_millis,
-                has_conflict,
-                has_other_history: reports.get(&member.node_id)
-                    == Some(&PeerReport::Refusal { has_other_history: true }),
-                digests,
-                has_missed_call: reports.get(&member.node_id) == Some(&PeerReport::Silence),
-                certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
-                certificate_lifetime_secs: view.state.cluster().map_or(0, |cluster| {
-                    certificate_lifetime_secs(cluster).min(issued_lifetime_secs(record))
-                }),
-                clock: if is_local { Some(ClockOffset::default()) } else { clock },
-                node: NodeId::parse(&member.node_id).ok(),
-                election_timeout: match reports.get(&member.node_id) {
-                    _ if is_local => Some(raft_status.election_timeout),
-                    Some(PeerReport::Report(report)) => report.election_timeout,
-                    Some(PeerReport::Refusal { .. } | PeerReport::Silence) | None => None,
-                },
-            },
-        }
-    });
-    health.collect()
+            has_audit_sink,
+            facts,
+        });
+    }
+    managers
 }
 
 /// Returns the lifetime of a node's certificate, so that one issued before `--cert-expiry` was

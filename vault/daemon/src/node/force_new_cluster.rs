@@ -73,25 +73,27 @@ impl Daemon {
             return Err(ForceError::NotInACluster);
         }
 
-        let others = manager.peers().into_iter().map(|peer| {
+        let mut others = Vec::new();
+        for peer in manager.peers() {
             let addr = manager.dialer().address_of(peer.id.as_str()).unwrap_or(peer.addr);
             let is_known = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
             let has_unknown_key = !is_known && replies.iter().any(|reply| reply.addr == addr);
-            let hostname = view.state.node(peer.id).map(|node| node.hostname.clone());
-            let node_id = peer.id.to_string();
-            let hostname = hostname.unwrap_or_default();
-            ProbedManager {
-                node_id,
-                hostname,
+            others.push(ProbedManager {
+                node_id: peer.id.to_string(),
+                hostname: view.state.node(peer.id).map_or_default(|node| node.hostname.clone()),
                 addr,
                 is_reachable: is_known || has_unknown_key,
                 has_unknown_key,
-            }
-        });
+            });
+        }
 
         let term = raft_status.term;
-        let last_index = raft_status.last_index;
-        Ok(ForcePreview { term, last_index, at: view.state.clock(), others: others.collect() })
+        Ok(ForcePreview {
+            term,
+            last_index: raft_status.last_index,
+            at: view.state.clock(),
+            others,
+        })
     }
 
     /// Creates a new cluster from this manager's state. On failure, the manager restarts unchanged.
@@ -154,12 +156,12 @@ async fn require_lost_quorum(manager: &Manager) -> Result<Vec<ProbeReply>, Force
             Some(Exclusion::OldDisk(_)) | None => {}
         }
 
-        let reply_with_leader = replies.iter().find(|reply| reply.has_leader);
-        let Some(reply_with_leader) =
-            reply_with_leader.filter(|_| !has_leader_lost_majority(manager, &replies))
-        else {
+        let Some(reply_with_leader) = replies.iter().find(|reply| reply.has_leader) else {
             return Ok(replies);
         };
+        if has_leader_lost_majority(manager, &replies) {
+            return Ok(replies);
+        }
 
         if Instant::now() >= deadline {
             let addr = reply_with_leader.addr.clone();

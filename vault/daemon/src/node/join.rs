@@ -532,16 +532,8 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
         ));
     }
 
-    Ok((
-        Contact {
-            addr: addr.to_owned(),
-            channel,
-            cluster: claim.cluster,
-            node: claim.node,
-            key: claim.key,
-        },
-        root_info.roots,
-    ))
+    let Claim { cluster, node, key, .. } = claim;
+    Ok((Contact { addr: addr.to_owned(), channel, cluster, node, key }, root_info.roots))
 }
 
 /// Requests a certificate for this node's key. Returns the certificate and the identity that it

@@ -48,9 +48,8 @@ impl Daemon {
         let limits = self.config.limits.clone();
         let restoring =
             recovery::restore::restore(&self.config.state_dir, contents, replaces, options, limits);
-        let restored = Box::pin(restoring).await?;
-        let manager = Arc::new(restored.0);
-        let locked = restored.1;
+        let (manager, locked) = Box::pin(restoring).await?;
+        let manager = Arc::new(manager);
 
         let node_id = manager.node_id();
         let recovery_epoch = manager.membership().recovery_epoch;
@@ -59,7 +58,7 @@ impl Daemon {
         let served_docker = manager.consensus().with_state(|state| {
             state.volume_report(node_id).is_some_and(|report| report.serves_docker)
         });
-        if let Some(Err(error)) = self.volumes().filter(|_| served_docker).map(Volumes::enable) {
+        if served_docker && let Some(Err(error)) = self.volumes().map(Volumes::enable) {
             tracing::error!(%error, "cannot serve volumes to Docker");
         }
 

@@ -105,7 +105,8 @@ impl Waiters {
             let names = changed_configs(&manager, cursor);
             let new_index = manager.consensus().with_state(State::catalog_index);
             self.wake(names.as_ref(), new_index != catalog_index);
-            (cursor, catalog_index) = (EventCursor::after(index), new_index);
+            cursor = EventCursor::after(index);
+            catalog_index = new_index;
 
             let is_due = check_at <= Instant::now();
             if is_due {

@@ -207,11 +207,10 @@ impl Port {
         }
 
         let previous = self.status.pair_problem.take();
-        let Some((manager, state, secrets)) = manager.and_then(|manager| {
-            let state = manager.consensus().view().state;
-            let secrets = state.cluster()?.settings.api.certificate.secrets()?;
-            Some((manager, state, secrets))
-        }) else {
+        let state = manager.map(|manager| manager.consensus().view().state);
+        let cluster = state.as_ref().and_then(|state| state.cluster());
+        let secrets = cluster.and_then(|cluster| cluster.settings.api.certificate.secrets());
+        let (Some(manager), Some(state), Some(secrets)) = (manager, state, secrets) else {
             self.pair = None;
             return;
         };
@@ -220,10 +219,9 @@ impl Port {
             Ok(pair) => self.pair = Some(pair),
             Err(error) => {
                 self.pair_failed_secs = Some(now_secs);
-                self.pair = self
-                    .pair
-                    .take()
-                    .or_else(|| secret_pair::find_earlier_pair(manager, &state, secrets));
+                if self.pair.is_none() {
+                    self.pair = secret_pair::find_earlier_pair(manager, &state, secrets);
+                }
                 self.status.pair_problem = Some(error.to_string());
                 if self.status.pair_problem != previous {
                     tracing::warn!(%error, "cannot load the API port's new certificate");
