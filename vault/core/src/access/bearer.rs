@@ -155,7 +155,8 @@ impl Policy {
             }
 
             next = parent.lease.and_then(|lease| lease.parent);
-            (session.until, session.groups) = (session.until.min(parent.until), parent.groups);
+            session.until = session.until.min(parent.until);
+            session.groups = parent.groups;
             session.is_by_device_flow = parent.is_by_device_flow;
         }
 

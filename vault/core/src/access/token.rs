@@ -65,12 +65,9 @@ impl Rights {
             return batch.steps.iter().try_for_each(|step| self.require_same_networks(step));
         }
 
-        let is_allowed = |inner: &Network| {
-            allowed
-                .iter()
-                .any(|outer| outer.contains(inner.first) && outer.prefix_bits <= inner.prefix_bits)
+        let is_wider = |token: &Token| {
+            token.from.is_empty() || !token.from.iter().all(|network| network.is_within(allowed))
         };
-        let is_wider = |token: &Token| token.from.is_empty() || !token.from.iter().all(is_allowed);
         let escapes = if let PolicyChange::Identity(change) = change {
             change.invite.is_some()
                 || change.add_login.is_some()
@@ -84,8 +81,8 @@ impl Rights {
 
         let networks = allowed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         Err(RefusalKind::Denied.with_message(format!(
-                "your token works only from {networks}, so it cannot create a login that works from elsewhere. Create a token with --from, or log in another way"
-)))
+            "your token works only from {networks}, so it cannot create a login that works from elsewhere. Create a token with --from, or log in another way"
+        )))
     }
 }
 
@@ -104,6 +101,12 @@ impl Network {
 
     pub(crate) fn is_everything(self) -> bool {
         self.prefix_bits == 0
+    }
+
+    fn is_within(self, others: &[Self]) -> bool {
+        others
+            .iter()
+            .any(|other| other.contains(self.first) && other.prefix_bits <= self.prefix_bits)
     }
 
     pub(crate) fn overlaps(self, other: Self) -> bool {

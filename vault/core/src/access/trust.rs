@@ -222,7 +222,8 @@ impl Policy {
         let groups: Vec<_> = groups.into_iter().take(IDENTITY_GROUPS_MAX).collect();
 
         let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
-        if !is_known && request.code.is_none() && groups.is_empty() {
+        let is_new = !is_known && request.code.is_none();
+        if is_new && groups.is_empty() {
             return Err(RefusalKind::Denied.with_message(format!(
                 "you are not registered, and none of your groups has a role. Ask for an invitation, or for one of your groups to be granted a role. The provider reported {}, {}",
                 claims_text(claims, &["sub"]),
@@ -232,7 +233,7 @@ impl Policy {
 
         let hint =
             claims.text("preferred_username").or_else(|| claims.text("email")).unwrap_or_default();
-        let newcomer = (!is_known && request.code.is_none())
+        let newcomer = is_new
             .then(|| (SubjectName::for_new_user(&issuer.name, &hint, request.id), request.id));
         Ok(JwtEntry { groups, code: request.code, newcomer, ..JwtEntry::new(session, login) })
     }

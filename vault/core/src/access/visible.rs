@@ -10,10 +10,10 @@ use crate::name::{Folded, Named};
 use crate::secret::canary::Failure;
 use crate::secret::{Class, Secret};
 use crate::service::Service;
-use crate::state::State;
 use crate::state::command::{ObjectKind, Refusal};
 use crate::state::event::Event;
 use crate::state::table::{LookupError, Table};
+use crate::state::{CertificateProblems, DeliveryProblems, State};
 
 impl From<ObjectKind> for Kind {
     fn from(kind: ObjectKind) -> Self {
@@ -158,18 +158,8 @@ impl Rights {
         if !self.may(Verb::Read, Kind::Secret, "*") {
             // Round the memory usage up to a whole MiB, because an exact byte count would reveal
             // the length of each new value.
-            facts.memory_used = facts
-                .memory_used
-                .next_multiple_of(1 << 20)
-                .min(facts.memory_used.max(facts.memory_budget));
-        }
-
-        facts.certificates.failing.retain(|name| self.may(Verb::See, Kind::Service, name));
-        facts.certificates.unloaded.retain(|name| self.may(Verb::See, Kind::Service, name));
-        facts.certificates.cut_off.retain(|(name, _)| self.may(Verb::See, Kind::Service, name));
-        facts.certificates.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
-        for keys in [&mut facts.certificates.revoked_keys, &mut facts.certificates.restored_keys] {
-            keys.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
+            let rounded = facts.memory_used.next_multiple_of(1 << 20);
+            facts.memory_used = rounded.min(facts.memory_used.max(facts.memory_budget));
         }
 
         if !self.may(Verb::Read, Kind::Audit, "*") {
@@ -177,43 +167,53 @@ impl Rights {
             facts.slowed_callers.clear();
         }
 
-        facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
-        facts
-            .delivery
-            .waiting_rounds
-            .retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
+        for rounds in [&mut facts.rotations, &mut facts.delivery.waiting_rounds] {
+            rounds.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
+            for (_, failure) in rounds {
+                failure.reason = self.visible_reason(failure).to_owned();
+            }
+        }
+        for names in [&mut facts.services.crashing, &mut facts.services.short] {
+            names.retain(|name| self.may(Verb::See, Kind::Service, name));
+        }
+
+        self.filter_certificate_problems(&mut facts.certificates);
+        self.filter_delivery_problems(state, &mut facts.delivery);
+    }
+
+    fn filter_certificate_problems(&self, problems: &mut CertificateProblems) {
+        problems.failing.retain(|name| self.may(Verb::See, Kind::Service, name));
+        problems.unloaded.retain(|name| self.may(Verb::See, Kind::Service, name));
+        problems.cut_off.retain(|(name, _)| self.may(Verb::See, Kind::Service, name));
+        problems.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
+        problems.revoked_keys.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
+        problems.restored_keys.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
+    }
+
+    fn filter_delivery_problems(&self, state: &State, delivery: &mut DeliveryProblems) {
         for holders in [
-            &mut facts.delivery.failing_holders,
-            &mut facts.delivery.mistyped_holders,
-            &mut facts.delivery.unrestartable_holders,
+            &mut delivery.failing_holders,
+            &mut delivery.mistyped_holders,
+            &mut delivery.unrestartable_holders,
         ] {
             holders.retain(|holder| self.may(Verb::See, Kind::Service, &holder.volume));
         }
 
         // These name secrets, as the volume's list of files does.
-        for holders in
-            [&mut facts.delivery.holders_without_values, &mut facts.delivery.overridden_holders]
-        {
+        for holders in [&mut delivery.holders_without_values, &mut delivery.overridden_holders] {
             holders.retain(|holder| {
-                state
-                    .service_named(&holder.volume)
-                    .is_some_and(|volume| self.may_see_contents(volume))
+                let volume = state.service_named(&holder.volume);
+                volume.is_some_and(|volume| self.may_see_contents(volume))
             });
         }
 
-        for (_, failure) in facts.rotations.iter_mut().chain(&mut facts.delivery.waiting_rounds) {
-            failure.reason = self.visible_reason(failure).to_owned();
-        }
-
-        let services = &mut facts.services;
-        let delivery = &mut facts.delivery;
         // A file is usually named after its secret, which the cluster may have lost.
         delivery.newer_files.retain(|(volume, _)| {
             self.may(Verb::Read, Kind::Service, volume) && self.may(Verb::See, Kind::Secret, "*")
         });
         delivery.volume_errors.retain(|(volume, _)| self.may(Verb::Read, Kind::Service, volume));
 
-        let delivery_lists = [
+        for names in [
             &mut delivery.failed_restarts,
             &mut delivery.slow_to_stop,
             &mut delivery.unplaced_volumes,
@@ -222,9 +222,7 @@ impl Rights {
             &mut delivery.incomplete_volumes,
             &mut delivery.incomplete_services,
             &mut delivery.unused_variables,
-        ];
-        for names in [&mut services.crashing, &mut services.short].into_iter().chain(delivery_lists)
-        {
+        ] {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));
         }
 

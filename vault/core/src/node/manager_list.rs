@@ -115,20 +115,20 @@ impl TrustedManagers {
         }
 
         let electors: BTreeSet<NodeId> = self.electors.iter().map(|manager| manager.id).collect();
-        let from_electors: Vec<_> =
-            statements.iter().filter(|statement| electors.contains(&statement.from)).collect();
+        let from_electors: Vec<_> = statements
+            .iter()
+            .filter(|statement| electors.contains(&statement.from))
+            .cloned()
+            .collect();
         // If none of the electors responded, fall back to the responses of managers that were added
         // after the electors were last updated.
-        let counted: Vec<Statement> = match from_electors.len() {
-            0 => statements.to_vec(),
-            _ => from_electors.iter().copied().cloned().collect(),
-        };
-
-        let known_ids = self.candidates().iter().map(|manager| manager.id).collect();
-        let managers = confirmed_managers(&known_ids, &counted);
+        let counted = if from_electors.is_empty() { statements } else { &from_electors };
         if counted.is_empty() {
             return self;
         }
+
+        let known_ids = self.candidates().iter().map(|manager| manager.id).collect();
+        let managers = confirmed_managers(&known_ids, counted);
         if managers.is_empty() {
             return Self { managers, ..self };
         }

@@ -105,38 +105,47 @@ impl Issuer {
     /// Formats the settings that differ from their defaults. `encode` formats the CA and the keys.
     fn format(&self, encode: fn(&[u8]) -> String) -> String {
         let mut words = vec![format!("issuer {} {} {}", self.name, self.kind, self.url)];
-        let mut add = |name: &str, value: &str| {
-            words.push(format!("{name}={}", utf8_percent_encode(value, IN_VALUE)));
-        };
+        for (name, value) in self.settings(encode) {
+            words.push(format!("{name}={}", utf8_percent_encode(&value, IN_VALUE)));
+        }
+        if self.client.as_ref().is_some_and(|client| client.allows_device_flow) {
+            words.push("device-flow".to_owned());
+        }
+        if self.is_private {
+            words.push("private".to_owned());
+        }
+        words.join(" ")
+    }
 
+    /// Returns the names and values that `set` needs to recreate the issuer.
+    fn settings(&self, encode: fn(&[u8]) -> String) -> Vec<(&'static str, String)> {
+        let mut settings = Vec::new();
         if let Some(client) = &self.client {
             let default = OidcClient::default();
-            add("client-id", &client.id);
-            client.secret.iter().for_each(|name| add("client-secret-name", name.as_str()));
-            client.scopes.iter().for_each(|scope| add("scope", scope));
+            settings.push(("client-id", client.id.clone()));
+            settings.extend(
+                client.secret.iter().map(|name| ("client-secret-name", name.as_str().to_owned())),
+            );
+            settings.extend(client.scopes.iter().map(|scope| ("scope", scope.clone())));
             if client.groups_claim != default.groups_claim {
-                add("groups-claim", &client.groups_claim);
+                settings.push(("groups-claim", client.groups_claim.clone()));
             }
             if client.redirect != default.redirect {
-                add("redirect", &client.redirect.to_string());
+                settings.push(("redirect", client.redirect.to_string()));
             }
         }
 
-        self.audiences.iter().for_each(|audience| add("audience", audience));
-        self.id_claims.iter().for_each(|claim| add("id-claim", claim));
+        settings.extend(self.audiences.iter().map(|audience| ("audience", audience.clone())));
+        settings.extend(self.id_claims.iter().map(|claim| ("id-claim", claim.clone())));
         for (name, value) in &self.required_claims {
-            add("require-claim", &format!("{name}={value}"));
+            settings.push(("require-claim", format!("{name}={value}")));
         }
         if self.session_secs != PROGRAM_SESSION_SECS {
-            add("session-lifetime", &format_duration(self.session_secs));
+            settings.push(("session-lifetime", format_duration(self.session_secs)));
         }
-        self.ca.iter().for_each(|ca| add("ca", &encode(ca.as_bytes())));
-        self.keys.iter().for_each(|keys| add("keys", &encode(keys.to_json().as_bytes())));
-
-        let has_device_flow = self.client.as_ref().is_some_and(|client| client.allows_device_flow);
-        words.extend(has_device_flow.then(|| "device-flow".to_owned()));
-        words.extend(self.is_private.then(|| "private".to_owned()));
-        words.join(" ")
+        settings.extend(self.ca.iter().map(|ca| ("ca", encode(ca.as_bytes()))));
+        settings.extend(self.keys.iter().map(|keys| ("keys", encode(keys.to_json().as_bytes()))));
+        settings
     }
 }
 

@@ -30,12 +30,15 @@ impl State {
     ) -> Result<CertificateRequest, Problem> {
         let key = self.acme_key_of(account, now)?;
         let name = &key.spec.profile;
-        let is_requested = order.profile.as_ref().is_none_or(|requested| requested == name);
-        let profile =
-            self.workload.profile(name).ok().filter(|_| is_requested).ok_or_else(|| {
-                ProblemKind::InvalidProfile
-                    .with_detail(format!("this account can only use profile {name}"))
-            })?;
+        let profile = match self.workload.profile(name) {
+            Ok(profile) if order.profile.as_ref().is_none_or(|requested| requested == name) => {
+                profile
+            }
+            _ => {
+                let detail = format!("this account can only use profile {name}");
+                return Err(ProblemKind::InvalidProfile.with_detail(detail));
+            }
+        };
 
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
         // An order cannot specify a key usage, so it gets every usage that the profile allows.
@@ -139,8 +142,9 @@ fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Na
 
     for identifier in identifiers {
         let problem = match identifier.name() {
+            Ok(name) if names.contains(&name) => continue,
             Ok(name) if key.spec.allows(&name) => {
-                names.extend(Some(name).filter(|name| !names.contains(name)));
+                names.push(name);
                 continue;
             }
             _ if subproblems.len() == NAMES_SHOWN => break,
