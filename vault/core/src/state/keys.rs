@@ -73,7 +73,8 @@ impl State {
         if cluster.unlock_key.is_none() {
             self.pending_actions.key_after_lock = Some(stamp.index);
         }
-        (cluster.unlock_key, cluster.pending_unlock_key) = (Some(key), None);
+        cluster.unlock_key = Some(key);
+        cluster.pending_unlock_key = None;
         cluster.lock_version = version;
 
         // Do not bump the version index in `meta`. The Docker client has already exited by the time

@@ -119,7 +119,8 @@ impl State {
             return Err(RootRefusal::OutOfStep.into());
         }
 
-        (roots.last_used, roots.last_rotation) = (begin_args.to, begin_args.id);
+        roots.last_used = begin_args.to;
+        roots.last_rotation = begin_args.id;
         roots.lifetime_secs = begin_args.lifetime_secs.or(roots.lifetime_secs);
         let change = RootChange {
             rotation,
@@ -316,53 +317,47 @@ impl State {
     ) -> Option<RotationEvaluation<NodeId>> {
         let change = self.cluster.as_ref()?.roots.change.as_ref()?;
 
-        let progress_of = |node: &Arc<Node>| {
+        let is_online = |node: &Node| node.status == NodeStatus::Ready || Some(node.id) == leader;
+
+        let mut nodes = BTreeMap::new();
+        for node in self.nodes.values() {
             let rank = match node.role {
                 Role::Manager if Some(node.id) == leader => RenewalRank::Leader,
                 Role::Manager => RenewalRank::Manager,
                 Role::Worker => RenewalRank::Worker,
             };
-            let is_online = node.status == NodeStatus::Ready || Some(node.id) == leader;
-            let NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, .. } = node.trust;
-            let seen_secs = if is_online { now_secs } else { last_seen_secs };
-            (
-                node.id,
-                NodeProgress {
-                    rank,
-                    seen_secs,
-                    issuer,
-                    requested_secs: renewal_requested_secs,
-                    ack,
-                },
-            )
-        };
-
-        let nodes: BTreeMap<_, _> = self.nodes.values().map(progress_of).collect();
-        let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);
-
-        let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
-        let is_finishing = matches!(outlook.step, rotation::RotationAction::Finish(_));
-        if is_finishing && now_secs < deadline_secs {
-            // Wait for nodes to retire their old keys, because until then a stolen copy of a node's
-            // disk can still be used to authenticate. Do not wait for managers' peer keys while a
-            // manager is down, because peer keys cannot be rotated until it is back.
-            let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
-            let has_old_key = |node: &&Arc<Node>| {
-                (node.pins.len() > 1 || are_all_up && node.raft_peer.is_changing_key())
-                    && (node.status == NodeStatus::Ready || Some(node.id) == leader)
+            let progress = NodeProgress {
+                rank,
+                seen_secs: if is_online(node) { now_secs } else { node.trust.last_seen_secs },
+                issuer: node.trust.issuer,
+                requested_secs: node.trust.renewal_requested_secs,
+                ack: node.trust.ack,
             };
-            let missing: Vec<_> =
-                self.nodes.values().filter(has_old_key).map(|node| node.id).collect();
-            if !missing.is_empty() {
-                return Some(RotationEvaluation {
-                    step: rotation::RotationAction::Wait,
-                    missing,
-                    ..outlook
-                });
-            }
+            nodes.insert(node.id, progress);
         }
 
-        Some(outlook)
+        let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);
+        let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
+        let is_finishing = matches!(outlook.step, rotation::RotationAction::Finish(_));
+        if !is_finishing || now_secs >= deadline_secs {
+            return Some(outlook);
+        }
+
+        // Wait for nodes to retire their old keys, because until then a stolen copy of a node's
+        // disk can still be used to authenticate. Do not wait for managers' peer keys while a
+        // manager is down, because peer keys cannot be rotated until it is back.
+        let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
+        let missing: Vec<_> = self
+            .nodes
+            .values()
+            .filter(|node| is_online(node))
+            .filter(|node| node.pins.len() > 1 || (are_all_up && node.raft_peer.is_changing_key()))
+            .map(|node| node.id)
+            .collect();
+        if missing.is_empty() {
+            return Some(outlook);
+        }
+        Some(RotationEvaluation { step: rotation::RotationAction::Wait, missing, ..outlook })
     }
 }
 

@@ -193,14 +193,11 @@ impl State {
             self.workload_mut().records.unarchive(now.secs());
         }
 
-        let is_future =
-            |serial| self.workload.certificate(serial)?.is_future(now.secs()).then_some(());
-        if self
-            .workload
-            .holdings
-            .values()
-            .any(|holding| holding.report.serial.and_then(is_future).is_some())
-        {
+        let serials = self.workload.holdings.values().filter_map(|holding| holding.report.serial);
+        let holds_future = serials
+            .filter_map(|serial| self.workload.certificate(serial))
+            .any(|record| record.is_future(now.secs()));
+        if holds_future {
             self.notify_all_tasks();
         }
     }
@@ -284,20 +281,18 @@ impl State {
         }
 
         let backups = &mut cluster.backups;
-        let events = [&mut backups.set_at]
-            .into_iter()
-            .chain(backups.pending.iter_mut().map(|backup| &mut backup.at))
-            .chain(backups.completed.iter_mut().map(|backup| &mut backup.at))
-            .chain(backups.failed.iter_mut().map(|backup| &mut backup.at))
-            .chain(cluster.audit.managers.values_mut().map(|heads| &mut heads.at))
-            .chain(cluster.audit.findings.iter_mut().map(|finding| &mut finding.at))
-            .chain(
-                cluster
-                    .webhook
-                    .iter_mut()
-                    .flat_map(|webhook| &mut Arc::make_mut(webhook).status.dropped_at),
-            );
-        events.for_each(|time| *time = rewind.adjust_event_time(*time));
+        let mut events = vec![&mut backups.set_at];
+        events.extend(backups.pending.iter_mut().map(|backup| &mut backup.at));
+        events.extend(backups.completed.iter_mut().map(|backup| &mut backup.at));
+        events.extend(backups.failed.iter_mut().map(|backup| &mut backup.at));
+        events.extend(cluster.audit.managers.values_mut().map(|heads| &mut heads.at));
+        events.extend(cluster.audit.findings.iter_mut().map(|finding| &mut finding.at));
+        if let Some(webhook) = &mut cluster.webhook {
+            events.extend(&mut Arc::make_mut(webhook).status.dropped_at);
+        }
+        for time in events {
+            *time = rewind.adjust_event_time(*time);
+        }
     }
 
     fn rewind_workloads(&mut self, rewind: &Rewind) {
@@ -341,8 +336,10 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
         return object;
     }
     object.change_lifecycle(|lifecycle| {
-        let events = lifecycle.canary_started_at.iter_mut().chain(lifecycle.destroyed.values_mut());
-        events.for_each(|time| *time = rewind.adjust_event_time(*time));
+        for time in lifecycle.canary_started_at.iter_mut().chain(lifecycle.destroyed.values_mut()) {
+            *time = rewind.adjust_event_time(*time);
+        }
+
         for (number, deleted_at) in &mut lifecycle.deleted {
             // A deletion that is still to come keeps its date if the version predates the jump.
             let is_new =
@@ -355,10 +352,9 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
         if let Some(rotation) = lifecycle.rotation.as_mut().map(Arc::make_mut) {
             let latest = rewind.to.plus(Timestamp::from_secs(rotation.schedule.every_secs).nanos());
             rotation.next_at = rotation.next_at.min(latest);
-            let events = [&mut rotation.step_at].into_iter().chain(&mut rotation.last_at);
-            events
-                .chain(&mut rotation.retry_at)
-                .for_each(|time| *time = rewind.adjust_event_time(*time));
+            rotation.step_at = rewind.adjust_event_time(rotation.step_at);
+            rotation.last_at = rotation.last_at.map(|time| rewind.adjust_event_time(time));
+            rotation.retry_at = rotation.retry_at.map(|time| rewind.adjust_event_time(time));
         }
     });
 
