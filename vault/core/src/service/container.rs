@@ -321,12 +321,11 @@ impl ContainerOptions {
         let is_bind = |mount: &Mount| matches!(mount.source, Source::Bind { .. });
         // A named volume, or one mounted by a driver, may contain anyone's data.
         let is_named = |mount: &Mount| {
-            let mut plain = Volume::default();
-            if let Source::Volume(volume) = &mount.source {
-                (plain.skips_copy, plain.labels) = (volume.skips_copy, volume.labels.clone());
-            }
-            matches!(&mount.source, Source::Volume(volume) if *volume != plain)
+            let Source::Volume(volume) = &mount.source else { return false };
+            let labels = volume.labels.clone();
+            *volume != Volume { skips_copy: volume.skips_copy, labels, ..Volume::default() }
         };
+
         if self.mounts.iter().any(is_bind) {
             Some("mount host paths")
         } else if self.mounts.iter().any(is_named) {
@@ -379,14 +378,13 @@ impl ContainerOptions {
             return Err(ContainerError::OomScore(self.oom_score_adj));
         }
 
-        let is_host = |host: &&String| {
-            host.split_once(':')
-                .is_some_and(|(name, address)| !name.is_empty() && !address.is_empty())
-        };
-        match dns.hosts.iter().find(|host| !is_host(host)) {
-            Some(host) => Err(ContainerError::Host(host.clone())),
-            None => Ok(()),
+        for host in &dns.hosts {
+            let (name, address) = host.split_once(':').unwrap_or_default();
+            if name.is_empty() || address.is_empty() {
+                return Err(ContainerError::Host(host.clone()));
+            }
         }
+        Ok(())
     }
 
     /// Returns whether a path is a mount point or is inside one.
@@ -438,11 +436,10 @@ impl ContainerOptions {
             if !targets.insert(target) {
                 return Err(ContainerError::MountTwice(mount.target.clone()));
             }
-            match &mount.source {
-                Source::Bind { path, .. } if !path.starts_with('/') => {
-                    return Err(ContainerError::Path(path.clone()));
-                }
-                Source::Bind { .. } | Source::Volume(_) | Source::Tmpfs { .. } => {}
+            if let Source::Bind { path, .. } = &mount.source
+                && !path.starts_with('/')
+            {
+                return Err(ContainerError::Path(path.clone()));
             }
         }
 

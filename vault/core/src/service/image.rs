@@ -51,11 +51,6 @@ impl Image {
 impl ImageRef {
     /// Parses an image reference using the registry grammar.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
-        let invalid = || {
-            let end = text.floor_char_boundary(IMAGE_NAME_BYTES_MAX);
-            ImageError::Reference(text.get(..end).unwrap_or_default().to_owned())
-        };
-
         let (tagged, digest) = match text.split_once('@') {
             Some((tagged, digest)) => (tagged, Some(digest)),
             None => (text, None),
@@ -74,7 +69,11 @@ impl ImageRef {
             && is_name(name)
             && tag.is_none_or(is_tag)
             && digest.is_none_or(is_digest);
-        if is_valid { Ok(Self(text.into())) } else { Err(invalid()) }
+        if !is_valid {
+            let end = text.floor_char_boundary(IMAGE_NAME_BYTES_MAX);
+            return Err(ImageError::Reference(text.get(..end).unwrap_or_default().to_owned()));
+        }
+        Ok(Self(text.into()))
     }
 
     pub fn as_str(&self) -> &str {

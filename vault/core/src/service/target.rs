@@ -57,11 +57,12 @@ impl TaskSpec {
             let file = name.map(|name| format!("/run/{}s/{name}", grant.class));
             let mut paths = file.into_iter().chain(grant.link().filter(|_| self.image.is_some()));
             if let Some(first) = paths.find_map(|path| by_path.insert(path, grant)) {
-                let first = first.name.clone();
-                let second = grant.name.clone();
-                let class = grant.class;
-                let target = grant.target.clone();
-                return Err(TargetPathError::Twice { class, first, second, target });
+                return Err(TargetPathError::Twice {
+                    class: grant.class,
+                    first: first.name.clone(),
+                    second: grant.name.clone(),
+                    target: grant.target.clone(),
+                });
             }
         }
 

@@ -58,9 +58,10 @@ impl TaskSpec {
 
     pub(super) fn validate_variables(&self, is_volume: bool) -> Result<(), VariableError> {
         let is_live = !is_volume && matches!(self.follow, Follow::Live(_));
-        if self.environment.has_variables && (is_live || self.image.is_some())
-            || self.environment.tag.is_some() && !is_volume
-        {
+        let has_unusable_variables =
+            self.environment.has_variables && (is_live || self.image.is_some());
+        let has_unusable_tag = self.environment.tag.is_some() && !is_volume;
+        if has_unusable_variables || has_unusable_tag {
             return Err(VariableError::Folders);
         }
 
@@ -68,7 +69,8 @@ impl TaskSpec {
         let mut names: BTreeSet<&str> = env_names.collect();
         for grant in &self.grants {
             let Some(variable) = &grant.variable else { continue };
-            if !grant.class.is_secret() && !is_volume || !grant.is_file() {
+            let may_be_variable = grant.is_file() && (grant.class.is_secret() || is_volume);
+            if !may_be_variable {
                 return Err(VariableError::NoSecret { name: grant.name.clone() });
             }
             if self.image.is_some() {

@@ -331,10 +331,13 @@ impl ServiceSpec {
 
         let mut paths: Vec<_> = self.paths().collect();
         paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
-        let conflict = paths.iter().zip(paths.iter().skip(1)).find(|(path, next)| {
-            next.strip_prefix(**path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        });
-        conflict.map_or(Ok(()), |(path, _)| Err(SpecError::PathTwice { path: (*path).to_owned() }))
+        for [path, next] in paths.array_windows() {
+            let rest = next.strip_prefix(*path);
+            if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+                return Err(SpecError::PathTwice { path: (*path).to_owned() });
+            }
+        }
+        Ok(())
     }
 }
 

@@ -232,27 +232,18 @@ fn split_keyword(tokens: &[Token]) -> Option<(&str, &[Token])> {
 
 fn split_assignment(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
     let kind_at = |index: usize| tokens.get(index).map(|token| &token.kind);
-    let first = kind_at(0);
-    let second = kind_at(2);
-
-    let assignment = match (first, kind_at(1), second, kind_at(3)) {
-        (Some(Kind::Variable(name)), Some(operator @ (Kind::Declare | Kind::Assign)), ..) => {
-            Some((vec![name.clone()], operator, 2))
+    let Some(Kind::Variable(first)) = kind_at(0) else { return (Vec::new(), false, tokens) };
+    let (names, operator_index) = match (kind_at(1), kind_at(2)) {
+        (Some(Kind::Comma), Some(Kind::Variable(second))) => {
+            (vec![first.clone(), second.clone()], 3)
         }
-        (
-            Some(Kind::Variable(name)),
-            Some(Kind::Comma),
-            Some(Kind::Variable(second_name)),
-            Some(operator @ (Kind::Declare | Kind::Assign)),
-        ) => Some((vec![name.clone(), second_name.clone()], operator, 4)),
-        _ => None,
+        _ => (vec![first.clone()], 1),
     };
 
-    match assignment {
-        Some((names, operator, length)) => {
-            (names, *operator == Kind::Declare, tokens.get(length..).unwrap_or_default())
-        }
-        None => (Vec::new(), false, tokens),
+    match tokens.get(operator_index..) {
+        Some([Token { kind: Kind::Declare, .. }, rest @ ..]) => (names, true, rest),
+        Some([Token { kind: Kind::Assign, .. }, rest @ ..]) => (names, false, rest),
+        _ => (Vec::new(), false, tokens),
     }
 }
 
