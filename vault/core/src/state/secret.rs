@@ -281,15 +281,14 @@ impl State {
         let mut changed = Vec::new();
         for version in versions {
             let object = values.get(version.id)?;
-            match version.expected {
-                Some(index) if index != object.meta.version_index => {
-                    return Err(Refusal::OutOfSequence);
-                }
-                Some(_) | None if version.number != object.next => {
-                    return Err(Refusal::NumberTaken);
-                }
-                None => self.check_unconditional_write(class, object)?,
-                Some(_) => {}
+            if version.expected.is_some_and(|index| index != object.meta.version_index) {
+                return Err(Refusal::OutOfSequence);
+            }
+            if version.number != object.next {
+                return Err(Refusal::NumberTaken);
+            }
+            if version.expected.is_none() {
+                self.check_unconditional_write(class, object)?;
             }
             changed.push(self.with_version(stamp, class, object, version)?);
         }

@@ -228,9 +228,11 @@ impl TrackedWarning {
         let removed = sample(before.difference(after));
 
         let mut lines = vec![format!("{level}: {text}")];
-        for (label, names) in [("Now includes", &added), ("No longer includes", &removed)] {
-            let is_shown = has_baseline && !names.is_empty();
-            lines.extend(is_shown.then(|| one_line(&format!("{label}: {}", names.join(", ")))));
+        if has_baseline && !added.is_empty() {
+            lines.push(one_line(&format!("Now includes: {}", added.join(", "))));
+        }
+        if has_baseline && !removed.is_empty() {
+            lines.push(one_line(&format!("No longer includes: {}", removed.join(", "))));
         }
         let manager = &now.facts.hostname;
         lines.extend([format!("Hint: {hint}"), format!("Reported by {manager}")]);

@@ -78,7 +78,6 @@ impl State {
     /// replaces something adds nothing.
     pub fn growth(&self, action: &Action) -> Growth {
         let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
-        let sum = |sizes: &mut dyn Iterator<Item = u64>| memory(sizes.fold(0, u64::saturating_add));
         let new_bytes = |object: &NewObject| {
             object.memory_bytes().saturating_add(self.follower_bytes(object.name.as_str()))
         };
@@ -90,17 +89,18 @@ impl State {
 
         match action {
             Action::Secret(SecretAction::Create(_, objects)) => {
-                sum(&mut objects.iter().map(new_bytes))
+                memory(objects.iter().map(new_bytes).fold(0, u64::saturating_add))
             }
             Action::Secret(SecretAction::Copy(_, copy)) => memory(new_bytes(copy)),
             Action::Secret(SecretAction::Batch(batch)) => {
-                sum(&mut batch.steps.iter().map(|step| self.growth(step).memory_bytes))
+                let sizes = batch.steps.iter().map(|step| self.growth(step).memory_bytes);
+                memory(sizes.fold(0, u64::saturating_add))
             }
             Action::Secret(SecretAction::Rename(id, name)) => memory(
                 self.rename_bytes(*id, name).saturating_add(self.follower_bytes(name.as_str())),
             ),
             Action::Secret(SecretAction::Rotate(_, versions)) => {
-                sum(&mut versions.iter().map(NewVersion::memory_bytes))
+                memory(versions.iter().map(NewVersion::memory_bytes).fold(0, u64::saturating_add))
             }
             Action::Secret(SecretAction::Update(class, update)) => {
                 let object = self.of_class(*class).get(update.id);

@@ -56,24 +56,14 @@ impl Rights {
         }
 
         if ["", "token"].contains(&kind) && may_see_people.is_ok() {
-            found
-                .extend(state.token_identity(name).map(|owner| Subject::Token(name.into(), owner)));
+            let owner = state.token_identity(name);
+            found.extend(owner.map(|owner| Subject::Token(name.into(), owner)));
         }
 
         if ["", "node"].contains(&kind) && self.may(Verb::See, Kind::Node, "") {
-            let nodes = state.nodes().map(|node| (node.id, node.has_name(name)));
-            let removed =
-                state.exposure.removed_nodes.iter().map(|(id, node)| (*id, node.hostname == name));
-            let matching = nodes.chain(removed).filter(|(id, has_name)| {
-                *has_name || name.len() >= 8 && id.as_str().starts_with(name)
-            });
-            let by_id = NodeId::parse(name).ok().filter(|_| typed.is_some());
-            found.extend(
-                matching
-                    .map(|(id, _)| id)
-                    .filter(|id| by_id.is_none_or(|only| only == *id))
-                    .map(Subject::Node),
-            );
+            let by_id = typed.and_then(|_| NodeId::parse(name).ok());
+            let ids = state.nodes_matching(name).filter(|id| by_id.is_none_or(|only| only == *id));
+            found.extend(ids.map(Subject::Node));
         }
 
         if found.len() > 1 {
@@ -187,6 +177,17 @@ impl State {
     pub(super) fn token_digest(&self, owner: &SubjectName, id: &str) -> Option<TokenDigest> {
         let tokens = &self.policy.identity(owner.as_str())?.tokens;
         tokens.iter().map(|token| token.digest).find(|digest| digest.to_string() == id)
+    }
+
+    /// Returns the current and removed nodes that have this name, or an ID that starts with it.
+    fn nodes_matching(&self, name: &str) -> impl Iterator<Item = NodeId> {
+        let current = self.nodes().map(move |node| (node.id, node.has_name(name)));
+        let removed =
+            self.exposure.removed_nodes.iter().map(move |(id, node)| (*id, node.hostname == name));
+        current.chain(removed).filter_map(move |(id, has_name)| {
+            let has_prefix = name.len() >= 8 && id.as_str().starts_with(name);
+            (has_name || has_prefix).then_some(id)
+        })
     }
 
     fn describe_choice(&self, subject: &Subject) -> String {

@@ -193,25 +193,8 @@ impl State {
     /// Returns the state of a secret's item, apart from people's decisions, and who holds one of
     /// its versions in which service or volume.
     pub(super) fn assess(&self, id: ObjectId, item: &Item) -> (ItemState, Vec<(String, Holder)>) {
-        let is_exposed = |number: u32| item.versions.binary_search(&number).is_ok();
         let secret = self.secrets().get(id);
-
-        let mut holders = Vec::new();
-        if self.held_counts(id).next().is_some() || self.consumed_versions(id).next().is_some() {
-            let meta = Meta { version_index: 0, created_at: self.clock, updated_at: self.clock };
-            let is_holder = |holder: &Holder| {
-                self.nodes.contains(&holder.node) && holder.held.iter().copied().any(is_exposed)
-            };
-            let removed = || {
-                Some(Arc::new(Secret::empty(id, meta, SecretName::parse_stored(&item.scope).ok()?)))
-            };
-            for (name, group) in
-                secret.cloned().or_else(removed).iter().flat_map(|secret| self.holders(secret))
-            {
-                let holding = group.holders.into_iter().filter(is_holder);
-                holders.extend(holding.map(|holder| (name.clone(), holder)));
-            }
-        }
+        let holders = self.exposed_holders(id, item);
 
         let is_held = holders.iter().any(|(_, holder)| !holder.needed.is_empty());
         let is_disabled = secret.and_then(|secret| secret.rotation()).is_some_and(|rotation| {
@@ -224,7 +207,7 @@ impl State {
             let granted = grants.filter(|grant| grant.object == id);
             granted
                 .filter_map(|grant| secret.resolve(&grant.version))
-                .any(|version| is_exposed(version.number))
+                .any(|version| item.versions.binary_search(&version.number).is_ok())
         });
 
         let state = if self.is_current(item) {
@@ -237,6 +220,32 @@ impl State {
             ItemState::Replaced
         };
         (state, holders)
+    }
+
+    /// Returns the holders of an item's versions, each after the name of its service or volume.
+    fn exposed_holders(&self, id: ObjectId, item: &Item) -> Vec<(String, Holder)> {
+        if self.held_counts(id).next().is_none() && self.consumed_versions(id).next().is_none() {
+            return Vec::new();
+        }
+
+        // A secret that was removed may still be held.
+        let groups = if let Some(secret) = self.secrets().get(id) {
+            self.holders(secret)
+        } else {
+            let Ok(name) = SecretName::parse_stored(&item.scope) else { return Vec::new() };
+            let meta = Meta { version_index: 0, created_at: self.clock, updated_at: self.clock };
+            self.holders(&Secret::empty(id, meta, name))
+        };
+
+        let mut exposed = Vec::new();
+        for (name, group) in groups {
+            let holders = group.holders.into_iter().filter(|holder| {
+                self.nodes.contains(&holder.node)
+                    && holder.held.iter().any(|number| item.versions.binary_search(number).is_ok())
+            });
+            exposed.extend(holders.map(|holder| (name.clone(), holder)));
+        }
+        exposed
     }
 
     /// Returns whether one of an item's versions is current.

@@ -114,15 +114,12 @@ impl Evidence<'_> {
         });
 
         let mut listed = BTreeSet::new();
+        let numbers = in_use.iter().map(|held| held.version);
         Holder {
             kind: self.kind,
             name: self.name,
             node: self.node,
-            held: in_use
-                .iter()
-                .map(|held| held.version)
-                .filter(|number| listed.insert(*number))
-                .collect(),
+            held: numbers.filter(|number| listed.insert(*number)).collect(),
             expected: main.map(|main| main.version),
             is_canary: desired.is_canary,
             state,
@@ -368,10 +365,8 @@ impl State {
         };
         let mut evidence = vec![files];
 
-        if let Some(usage) = self
-            .volume_report(task.node)
-            .and_then(|report| report.volume(service.spec.name.as_str()))
-        {
+        let report = self.volume_report(task.node);
+        if let Some(usage) = report.and_then(|report| report.volume(service.spec.name.as_str())) {
             for reported in &usage.holders {
                 let given = HeldVersion::of_object(&reported.held, service.id.object());
                 let is_outdated = !given.iter().all(|held| usage.shown.contains(held));
@@ -382,10 +377,11 @@ impl State {
             }
         }
 
-        let assess = |evidence: Evidence<'_>| {
-            Evidence { given: &desired.versions, delay: delay.clone(), ..evidence }.assess(&desired)
-        };
-        evidence.into_iter().map(assess).collect()
+        let given = &desired.versions;
+        evidence
+            .into_iter()
+            .map(|evidence| Evidence { given, delay: delay.clone(), ..evidence }.assess(&desired))
+            .collect()
     }
 
     /// Returns each holder of a volume by node and name, in its most serious state for any file.
@@ -586,24 +582,21 @@ impl State {
             .into_values()
             .filter(|task| task.desired < TaskState::Remove && task.slot <= spec.replicas);
 
-        let unreplaced = retained.filter_map(|task| {
+        let mut unreplaced = Vec::new();
+        for task in retained {
+            let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
             let evidence = || self.task_evidence(task, spec.name.as_str(), object.id);
             if task.status.state == TaskState::Shutdown && is_updating {
-                return Some(Evidence { delay: Some(Cause::AwaitsRestart), ..evidence() });
+                unreplaced.push(Evidence { delay: Some(Cause::AwaitsRestart), ..evidence() });
+            } else if has_failed && task.status.at >= object.meta.updated_at {
+                // The task's own error is left out, because it can quote a health check's output.
+                let reason = format!("it failed; see: coffer service ps {}", spec.name);
+                unreplaced.push(Evidence { failure: Some(Cause::Failed(reason)), ..evidence() });
+            } else if has_failed && will_restart {
+                unreplaced.push(Evidence { failure: Some(Cause::Recovering), ..evidence() });
             }
-            if ![TaskState::Failed, TaskState::Rejected].contains(&task.status.state) {
-                return None;
-            }
-
-            // The task's own error is left out, because it can quote a health check's output.
-            let failure = if task.status.at >= object.meta.updated_at {
-                Cause::Failed(format!("it failed; see: coffer service ps {}", spec.name))
-            } else {
-                will_restart.then_some(Cause::Recovering)?
-            };
-            Some(Evidence { failure: Some(failure), ..evidence() })
-        });
-        unreplaced.collect()
+        }
+        unreplaced
     }
 
     fn gets_live_updates(&self, task: &Task) -> bool {

@@ -292,9 +292,8 @@ impl<'a> Selection<'a> {
             match self.grant_for(state, secret, path, &sources) {
                 Ok(Some(grant)) => {
                     self.paths.insert(path);
-                    sources.extend(
-                        grant.variable.clone().map(|variable| (variable, secret.name.clone())),
-                    );
+                    let variable = grant.variable.clone();
+                    sources.extend(variable.map(|variable| (variable, secret.name.clone())));
                     self.grants.push(grant);
                 }
                 Ok(None) => {}

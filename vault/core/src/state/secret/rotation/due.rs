@@ -85,23 +85,29 @@ impl<'a> Round<'a> {
             return Err(Failure { service: String::new(), reason });
         }
         let Some(name) = &self.rotation.schedule.job else { return Ok(None) };
-        let job = self.state.service_named(name.as_str());
-        let missing = || {
-            Some(format!(
-                "job {name} does not exist. Create it, or choose another with --rotate-job"
-            ))
-        };
-        // A frozen job would succeed with the old versions, which proves nothing about the new one.
-        let frozen = job.filter(|job| self.state.is_frozen(job.id)).map(|_| {
-            format!("job {name} is frozen until someone adopts it. See: coffer exposure ls")
-        });
-        let unplaced = job.filter(|job| self.state.matches_only_dedicated(&job.spec)).map(|_| {
-            format!("only dedicated managers match job {name}, and they run no tasks: add a worker")
-        });
+        let failure = |reason| Failure { service: name.to_string(), reason };
 
-        let reason = job.map_or_else(missing, |job| job_problem(job, self.secret));
-        let reason = reason.or(frozen).or(unplaced);
-        reason.map_or(Ok(job), |reason| Err(Failure { service: name.to_string(), reason }))
+        let Some(job) = self.state.service_named(name.as_str()) else {
+            return Err(failure(format!(
+                "job {name} does not exist. Create it, or choose another with --rotate-job"
+            )));
+        };
+        if let Some(reason) = job_problem(job, self.secret) {
+            return Err(failure(reason));
+        }
+
+        // A frozen job would succeed with the old versions, which proves nothing about the new one.
+        if self.state.is_frozen(job.id) {
+            return Err(failure(format!(
+                "job {name} is frozen until someone adopts it. See: coffer exposure ls"
+            )));
+        }
+        if self.state.matches_only_dedicated(&job.spec) {
+            return Err(failure(format!(
+                "only dedicated managers match job {name}, and they run no tasks: add a worker"
+            )));
+        }
+        Ok(Some(job))
     }
 
     fn reason_to_stop(&self) -> Option<String> {
