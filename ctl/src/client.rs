@@ -1,5 +1,5 @@
-//! The gRPC client for `cofferd`. It returns `coffer.v1` messages after checking that their
-//! required fields are set.
+//! The gRPC client for `cofferd`. Commands make most calls with [`Client::call`]. A call has a
+//! method of its own if several commands make it, or if its response must be checked or paged.
 //!
 //! A client has one connection: either the daemon's Unix socket, or a TLS connection to one of the
 //! managers in a context. Every call has a deadline.
@@ -31,6 +31,7 @@ mod waiting;
 mod webhook;
 mod workload;
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io;
@@ -39,16 +40,19 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use coffer_pki::token::RootDigest;
-use coffer_proto::v1::swarm_client::SwarmClient;
+use coffer_proto::client::{self, Method};
+use coffer_proto::codec::{Decode, Encode};
 use coffer_proto::v1::{self, AwaitLockResponse, InitResponse, JoinTokensResponse, KeyStatus};
+use coffer_proto::{Reply, api};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
+use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Endpoint, Uri};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 use zeroize::Zeroizing;
 
 use crate::args::{ClusterSettingsArgs, UpdateClusterArgs};
@@ -180,6 +184,47 @@ impl Client {
         Ok(Self { host: host.clone(), channel, has_warned: AtomicBool::new(false) })
     }
 
+    /// Makes a call with the usual deadline: `client.call(api::nodes::RENEW, request)`. The request
+    /// may be `Wiped`.
+    pub(crate) async fn call<In, Out: Decode>(
+        &self,
+        method: Method<In, Out>,
+        request: impl Encode + Borrow<In>,
+    ) -> Result<Out, CallError> {
+        self.request(self.unary(method, request)).await
+    }
+
+    pub(crate) async fn call_within<In, Out: Decode>(
+        &self,
+        time_limit: Duration,
+        method: Method<In, Out>,
+        request: impl Encode + Borrow<In>,
+    ) -> Result<Out, CallError> {
+        self.request_within(time_limit, self.unary(method, request)).await
+    }
+
+    /// Makes a call without a deadline.
+    async fn unary<In, Out: Decode>(
+        &self,
+        method: Method<In, Out>,
+        request: impl Encode + Borrow<In>,
+    ) -> Reply<Out> {
+        client::unary(&mut self.grpc(), method.path(), Request::new(request)).await
+    }
+
+    /// Opens a stream of responses without a deadline.
+    async fn stream<In, Out: Decode>(
+        &self,
+        method: Method<In, Streaming<Out>>,
+        request: impl Encode + Borrow<In>,
+    ) -> Reply<Streaming<Out>> {
+        client::server_streaming(&mut self.grpc(), method.path(), Request::new(request)).await
+    }
+
+    fn grpc(&self) -> Grpc<Channel> {
+        Grpc::new(self.channel.clone())
+    }
+
     async fn request<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
@@ -207,13 +252,9 @@ impl Client {
         }
     }
 
-    fn swarm(&self) -> SwarmClient<Channel> {
-        SwarmClient::new(self.channel.clone())
-    }
-
     /// Checks that the daemon is responding. Even an error response passes the check.
     pub(crate) async fn probe(&self) -> Result<(), CallError> {
-        match self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await {
+        match self.call(api::swarm::INSPECT, v1::InspectSwarmRequest {}).await {
             Ok(_) | Err(CallError::Refused { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -226,30 +267,28 @@ impl Client {
     ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
         let autolock = request.autolock;
         let request = v1::InitRequest { settings: Some(swarm_settings(settings)), ..request };
-        validate_init(self.request(self.swarm().init(request)).await?, autolock)
+        validate_init(self.call(api::swarm::INIT, request).await?, autolock)
     }
 
     pub(crate) async fn join_tokens(&self) -> Result<JoinTokensResponse, CallError> {
-        validate_join_tokens(
-            self.request(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?,
-        )
+        validate_join_tokens(self.call(api::swarm::JOIN_TOKENS, v1::JoinTokensRequest {}).await?)
     }
 
     /// Returns the root certificate as PEM.
     pub(crate) async fn root(&self) -> Result<String, CallError> {
-        let response = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
+        let response = self.call(api::swarm::INSPECT, v1::InspectSwarmRequest {}).await?;
         non_empty(response.root_certificate, "the root certificate")
     }
 
     /// Returns the cluster's current log index.
     pub(crate) async fn index(&self) -> Result<u64, CallError> {
-        let response = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
+        let response = self.call(api::swarm::INSPECT, v1::InspectSwarmRequest {}).await?;
         Ok(response.index)
     }
 
     /// Starts a data key rotation, or joins the one in progress.
     pub(crate) async fn rotate_keys(&self) -> Result<KeyStatus, CallError> {
-        let response = self.request(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
+        let response = self.call(api::swarm::ROTATE_KEYS, v1::RotateKeysRequest {}).await?;
         require_key_status(response.status)
     }
 
@@ -257,10 +296,10 @@ impl Client {
     pub(crate) async fn watch_keys(
         &self,
     ) -> Result<ResponseStream<v1::KeyStatusResponse, KeyStatus>, CallError> {
-        let stream = self.request(self.swarm().watch_keys(v1::KeyStatusRequest {})).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, |response| {
+        self.watch(api::swarm::WATCH_KEYS, v1::KeyStatusRequest {}, |response| {
             require_key_status(response.status)
-        }))
+        })
+        .await
     }
 
     /// Updates the cluster's settings, including autolock. If this turns autolock on, returns the
@@ -279,18 +318,18 @@ impl Client {
         }
         let settings = Some(settings);
         let request = v1::UpdateSwarmRequest { autolock: args.autolock, settings, dry_run };
-        self.request(self.swarm().update(request)).await?.pending_key.map(pending_key).transpose()
+        self.call(api::swarm::UPDATE, request).await?.pending_key.map(pending_key).transpose()
     }
 
     /// Returns the API port's settings, once the managers have applied them.
     pub(crate) async fn api_port(&self) -> Result<v1::ApiPortResponse, CallError> {
-        self.request(self.swarm().api_port(v1::ApiPortRequest {})).await
+        self.call(api::swarm::API_PORT, v1::ApiPortRequest {}).await
     }
 
     /// Activates the pending unlock key that has the given version.
     pub(crate) async fn activate_unlock_key(&self, version: u32) -> Result<(), CallError> {
         let request = v1::ActivateUnlockKeyRequest { version };
-        self.request(self.swarm().activate_unlock_key(request)).await.map(drop)
+        self.call(api::swarm::ACTIVATE_UNLOCK_KEY, request).await.map(drop)
     }
 
     /// Returns the cluster's time, after making a change to it if one is given.
@@ -298,21 +337,20 @@ impl Client {
         &self,
         change: Option<v1::time_request::Change>,
     ) -> Result<v1::TimeResponse, CallError> {
-        self.request(self.swarm().time(v1::TimeRequest { change })).await
+        self.call(api::swarm::TIME, v1::TimeRequest { change }).await
     }
 
     /// Waits until the managers have applied the last autolock change to their disks.
     pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
-        let mut swarm = self.swarm();
-        let call = swarm.await_lock(v1::AwaitLockRequest {});
-        self.request_within(ROLE_CHANGE_DEADLINE, call).await
+        self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::AWAIT_LOCK, v1::AwaitLockRequest {})
+            .await
     }
 
     /// Returns the active and pending unlock keys. If `rotate` is set, a new pending key is created
     /// first.
     pub(crate) async fn unlock_keys(&self, rotate: bool) -> Result<UnlockKeys, CallError> {
         let request = v1::UnlockKeyRequest { rotate, dry_run: false };
-        let response = self.request(self.swarm().unlock_key(request)).await?;
+        let response = self.call(api::swarm::UNLOCK_KEY, request).await?;
         Ok(UnlockKeys {
             active: Some(Zeroizing::new(response.unlock_key)).filter(|key| !key.is_empty()),
             pending: response.pending_key.map(pending_key).transpose()?,
@@ -322,8 +360,7 @@ impl Client {
     /// Unlocks the daemon's disk.
     pub(crate) async fn unlock(&self, key: &str) -> Result<(), CallError> {
         let request = v1::UnlockRequest { unlock_key: key.to_owned() };
-        let mut swarm = self.swarm();
-        self.request_within(ROLE_CHANGE_DEADLINE, swarm.unlock(request)).await?;
+        self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::UNLOCK, request).await?;
         Ok(())
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! It cannot wipe copies that the transport makes of the encoded bytes.
 
+use std::borrow::Borrow;
+
 use coffer_proto::codec::Encode;
 use tonic::codec::EncodeBuf;
 
@@ -16,6 +18,12 @@ pub(crate) struct Wiped<M: Wipe>(pub(crate) M);
 impl<M: Wipe> Drop for Wiped<M> {
     fn drop(&mut self) {
         self.0.wipe();
+    }
+}
+
+impl<M: Wipe> Borrow<M> for Wiped<M> {
+    fn borrow(&self) -> &M {
+        &self.0
     }
 }
 

@@ -1,5 +1,5 @@
-//! Generates the code that depends on the whole set of services: the list of calls, the router of
-//! the users' API, and the defaults for a fake daemon.
+//! Generates the code that depends on the whole set of services: the list of calls, the router and
+//! the methods of the users' API, and the defaults for a fake daemon.
 
 use prost_build::{Method, Service};
 
@@ -23,12 +23,14 @@ pub(crate) fn generate_api(services: &[Service]) -> String {
     let mut names = Vec::new();
     let mut traits = Vec::new();
     let mut routes = Vec::new();
+    let mut modules = String::new();
     for service in services.iter().filter(|service| is_for_users(service)) {
         let name = full_name(service);
         let server = format!("v1::{}_server::{}", snake_case(&service.name), service.name);
         routes.push(format!("{name:?} => {server}Routes::route(handler, call),"));
         traits.push(server);
         names.push(name);
+        modules.push_str(&generate_methods(service));
     }
 
     let traits = traits.join("\n        + ");
@@ -50,8 +52,25 @@ where
         _ => return None,
     }})
 }}
-"
+{modules}"
     )
+}
+
+/// Generates a module with a `Method` constant for each of a service's calls.
+fn generate_methods(service: &Service) -> String {
+    let mut constants = Vec::new();
+    for method in &service.methods {
+        let name = method.name.to_uppercase();
+        let input = message_type(&method.input_type, method.client_streaming, "Streaming");
+        let output = message_type(&method.output_type, method.server_streaming, "Streaming");
+        let path = path(service, method);
+        constants.push(format!(
+            "    pub const {name}: Method<{input}, {output}> = Method::new({path:?});\n"
+        ));
+    }
+
+    let constants = constants.concat().replace("coffer_proto::", "crate::");
+    format!("\npub mod {} {{\n    use super::*;\n{constants}}}\n", snake_case(&service.name))
 }
 
 /// Generates a second trait for each of the users' services, in which every method is optional,

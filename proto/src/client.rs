@@ -1,6 +1,8 @@
 //! The code that the generated gRPC clients share. As in `server`, a call with a single request and
 //! response uses the same copy of tonic's code as every other.
 
+use std::marker::PhantomData;
+
 use prost::bytes::Bytes;
 use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
@@ -11,6 +13,22 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::Reply;
 use crate::codec::{Decode, Encode, MessageCodec, Outgoing, UNDECODED, decode};
+
+/// A call's path, with the types of its request and response. Either may be `Streaming`.
+pub struct Method<In, Out> {
+    path: &'static str,
+    types: PhantomData<fn(In) -> Out>,
+}
+
+impl<In, Out> Method<In, Out> {
+    pub(crate) const fn new(path: &'static str) -> Self {
+        Self { path, types: PhantomData }
+    }
+
+    pub fn path(self) -> PathAndQuery {
+        PathAndQuery::from_static(self.path)
+    }
+}
 
 /// A connection that can carry gRPC calls, such as a `Channel`.
 pub trait Transport:

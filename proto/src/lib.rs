@@ -17,10 +17,13 @@ pub mod v1 {
     include!("generated/coffer.v1.rs");
 }
 
-/// The list of all calls, and the router for those that users make.
+/// The calls that users make, such as `api::nodes::LIST`, their router, and a list of all calls.
 pub mod api {
     use std::sync::Arc;
 
+    use tonic::Streaming;
+
+    use crate::client::Method;
     use crate::server::{Call, ResponseFuture, Routes};
     use crate::v1;
 

@@ -1,10 +1,9 @@
 //! Access control calls. Responses are only displayed, so they are returned without validation.
 
 use coffer_core::access::{Kind, Names, Role, SubjectName, Verb};
-use coffer_proto::v1;
-use coffer_proto::v1::access_client::AccessClient;
+use coffer_proto::{api, v1};
 
-use super::{CallError, Channel, Client, all_pages, non_empty};
+use super::{CallError, Client, all_pages, non_empty};
 pub(crate) use coffer_proto::v1::{
     Binding, CanIResponse, GrantResponse, RightHolder, Subject,
     UpdateIdentityRequest as IdentityChange, WhoAmIResponse,
@@ -21,16 +20,12 @@ pub(crate) fn binding(subject: &SubjectName, role: Role, names: &Names, until: i
 }
 
 impl Client {
-    pub(super) fn access(&self) -> AccessClient<Channel> {
-        AccessClient::new(self.channel.clone())
-    }
-
     pub(crate) async fn logout(&self) -> Result<(), CallError> {
-        self.request(self.access().logout(v1::LogoutRequest {})).await.map(drop)
+        self.call(api::access::LOGOUT, v1::LogoutRequest {}).await.map(drop)
     }
 
     pub(crate) async fn who_am_i(&self) -> Result<WhoAmIResponse, CallError> {
-        self.request(self.access().who_am_i(v1::WhoAmIRequest {})).await
+        self.call(api::access::WHO_AM_I, v1::WhoAmIRequest {}).await
     }
 
     /// Checks whether `subject`, or by default the caller, has a permission.
@@ -43,7 +38,7 @@ impl Client {
         let kind = kind.to_string();
         let name = name.to_owned();
         let subject = subject.map_or_default(ToString::to_string);
-        self.request(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
+        self.call(api::access::CAN_I, v1::CanIRequest { verb, kind, name, subject }).await
     }
 
     /// Returns the identities and groups that have a permission, and whether the list was
@@ -55,14 +50,14 @@ impl Client {
         let verb = verb.to_string();
         let kind = kind.to_string();
         let name = name.to_owned();
-        self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await
+        self.call(api::access::WHO, v1::WhoRequest { verb, kind, name }).await
     }
 
     /// Lists all identities and groups that the caller can see.
     pub(crate) async fn subjects(&self) -> Result<Vec<Subject>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
-            let page = self.request(self.access().list(request)).await?;
+            let page = self.call(api::access::LIST, request).await?;
             Ok((page.subjects, page.next))
         };
         all_pages("identities", fetch_page).await
@@ -75,12 +70,12 @@ impl Client {
         dry_run: bool,
     ) -> Result<GrantResponse, CallError> {
         let request = v1::GrantRequest { binding: Some(binding.clone()), dry_run };
-        self.request(self.access().grant(request)).await
+        self.call(api::access::GRANT, request).await
     }
 
     pub(crate) async fn revoke(&self, binding: &Binding) -> Result<(), CallError> {
         let request = v1::RevokeRequest { binding: Some(binding.clone()) };
-        self.request(self.access().revoke(request)).await.map(drop)
+        self.call(api::access::REVOKE, request).await.map(drop)
     }
 
     /// Creates an invitation and returns its login line and expiry.
@@ -92,12 +87,12 @@ impl Client {
     ) -> Result<(String, i64), CallError> {
         let Binding { role, names, until, .. } = binding.unwrap_or_default();
         let request = v1::InviteRequest { name: name.to_string(), role, names, until, addr };
-        let response = self.request(self.access().invite(request)).await?;
+        let response = self.call(api::access::INVITE, request).await?;
         Ok((non_empty(response.line, "the login line")?, response.invited_until))
     }
 
     pub(crate) async fn update_identity(&self, change: IdentityChange) -> Result<(), CallError> {
-        self.request(self.access().update_identity(change)).await.map(drop)
+        self.call(api::access::UPDATE_IDENTITY, change).await.map(drop)
     }
 
     pub(crate) async fn update_group(
@@ -109,18 +104,18 @@ impl Client {
         let [add, remove] =
             [add, remove].map(|members| members.iter().map(ToString::to_string).collect());
         let request = v1::UpdateGroupRequest { name: name.to_string(), add, remove };
-        self.request(self.access().update_group(request)).await.map(drop)
+        self.call(api::access::UPDATE_GROUP, request).await.map(drop)
     }
 
     pub(crate) async fn remove_subject(&self, name: &str) -> Result<(), CallError> {
         let request = v1::RemoveSubjectRequest { name: name.to_owned() };
-        self.request(self.access().remove(request)).await.map(drop)
+        self.call(api::access::REMOVE, request).await.map(drop)
     }
 
     /// Returns the login line for existing users. If `rotate` is set, the API root CA is rotated
     /// first.
     pub(crate) async fn login_line(&self, addr: String, rotate: bool) -> Result<String, CallError> {
         let request = v1::LoginLineRequest { addr, rotate };
-        non_empty(self.request(self.access().login_line(request)).await?.line, "the login line")
+        non_empty(self.call(api::access::LOGIN_LINE, request).await?.line, "the login line")
     }
 }

@@ -1,20 +1,15 @@
 //! Calls for ACME's external account keys.
 
-use coffer_proto::v1;
-use coffer_proto::v1::acme_keys_client::AcmeKeysClient;
+use coffer_proto::{api, v1};
 
-use super::{CallError, Channel, Client, all_pages, require};
+use super::{CallError, Client, all_pages, require};
 
 impl Client {
-    fn acme_client(&self) -> AcmeKeysClient<Channel> {
-        AcmeKeysClient::new(self.channel.clone())
-    }
-
     pub(crate) async fn create_acme_key(
         &self,
         request: v1::CreateAcmeKeyRequest,
     ) -> Result<v1::CreateAcmeKeyResponse, CallError> {
-        let response = self.request(self.acme_client().create(request)).await?;
+        let response = self.call(api::acme_keys::CREATE, request).await?;
         require(&response.hmac_key, "the HMAC key")?;
         Ok(response)
     }
@@ -22,7 +17,7 @@ impl Client {
     pub(crate) async fn acme_keys(&self) -> Result<Vec<v1::AcmeKey>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListAcmeKeysRequest { after };
-            let keys = self.request(self.acme_client().list(request)).await?.keys;
+            let keys = self.call(api::acme_keys::LIST, request).await?.keys;
             let next = keys.last().map_or_default(|key| key.id.clone());
             Ok((keys, next))
         };
@@ -31,11 +26,11 @@ impl Client {
 
     pub(crate) async fn remove_acme_key(&self, id: &str) -> Result<(), CallError> {
         let request = v1::RemoveAcmeKeyRequest { id: id.to_owned() };
-        self.request(self.acme_client().remove(request)).await.map(drop)
+        self.call(api::acme_keys::REMOVE, request).await.map(drop)
     }
 
     pub(crate) async fn resume_acme_key(&self, id: &str) -> Result<(), CallError> {
         let request = v1::ResumeAcmeKeyRequest { id: id.to_owned() };
-        self.request(self.acme_client().resume(request)).await.map(drop)
+        self.call(api::acme_keys::RESUME, request).await.map(drop)
     }
 }

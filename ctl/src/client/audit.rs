@@ -1,7 +1,6 @@
 //! Calls for querying and verifying the audit log. They return the protobuf messages unchanged.
 
-use coffer_proto::v1;
-use coffer_proto::v1::audit_client::AuditClient;
+use coffer_proto::{api, v1};
 
 use super::streams::ResponseStream;
 use super::{CallError, Client};
@@ -16,9 +15,9 @@ impl Client {
         &self,
         query: AuditQuery,
     ) -> Result<ResponseStream<v1::AuditResponse, Option<Part>>, CallError> {
-        let mut audit = AuditClient::new(self.channel.clone());
         let follow = query.follow;
-        let stream = self.request_within(VERIFY_DEADLINE, audit.query(query)).await?;
+        let stream =
+            self.request_within(VERIFY_DEADLINE, self.stream(api::audit::QUERY, query)).await?;
         // Use a long timeout, because a search may scan the whole log before it finds a match.
         Ok(ResponseStream::new(&self.host, stream, follow, |message| Ok(message.part))
             .with_min_timeout(VERIFY_DEADLINE))
@@ -30,16 +29,15 @@ impl Client {
         opens: bool,
         checkpoints: Vec<String>,
     ) -> Result<v1::VerifyAuditResponse, CallError> {
-        let mut audit = AuditClient::new(self.channel.clone());
-        self.request_within(
+        self.call_within(
             VERIFY_DEADLINE,
-            audit.verify(v1::VerifyAuditRequest { opens, checkpoints }),
+            api::audit::VERIFY,
+            v1::VerifyAuditRequest { opens, checkpoints },
         )
         .await
     }
 
     pub(crate) async fn checkpoint_audit(&self) -> Result<v1::CheckpointResponse, CallError> {
-        let mut audit = AuditClient::new(self.channel.clone());
-        self.request(audit.checkpoint(v1::CheckpointRequest {})).await
+        self.call(api::audit::CHECKPOINT, v1::CheckpointRequest {}).await
     }
 }

@@ -4,13 +4,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use coffer_proto::bound::Bounded;
-use coffer_proto::client;
-use coffer_proto::v1;
-use coffer_proto::v1::backup_client::BackupClient;
+use coffer_proto::client::{self, Method};
+use coffer_proto::codec::Decode;
+use coffer_proto::{api, v1};
 use futures_util::stream;
-use tonic::Request;
-use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Request, Streaming};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{BackupHeader, CallError, Client, ResponseStream, invalid_response};
@@ -94,7 +92,7 @@ impl Client {
         &self,
         request: v1::FinishRestoreRequest,
     ) -> Result<v1::FinishRestoreResponse, CallError> {
-        self.request(BackupClient::new(self.channel.clone()).finish_restore(request)).await
+        self.call(api::backup::FINISH_RESTORE, request).await
     }
 
     /// Updates the backup schedule, keeping any omitted settings. A dry run only validates the
@@ -111,8 +109,7 @@ impl Client {
             dir: args.backup_dir.clone(),
             dry_run,
         };
-        let mut backups = BackupClient::new(self.channel.clone());
-        self.request(backups.schedule(request)).await?;
+        self.call(api::backup::SCHEDULE, request).await?;
         Ok(())
     }
 
@@ -126,13 +123,7 @@ impl Client {
         let has_passphrase = !passphrase.is_empty();
         let passphrase = std::mem::take(&mut *passphrase);
         let request = Wiped(v1::SaveBackupRequest { recipients, passphrase, stale });
-        let path = PathAndQuery::from_static("/coffer.v1.Backup/Save");
-        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
-        let call = client::server_streaming::<v1::SaveBackupResponse>(
-            &mut grpc,
-            path,
-            Request::new(request),
-        );
+        let call = self.stream(api::backup::SAVE, request);
         let mut responses = ResponseStream::new(&self.host, self.request(call).await?, false, Ok);
         let first =
             responses.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
@@ -149,8 +140,7 @@ impl Client {
         options: v1::BackupPiece,
         file: File,
     ) -> Result<RestoreResult, SendError> {
-        let response: v1::RestoreBackupResponse =
-            self.send_file("Restore", key, options, Box::new(file)).await?;
+        let response = self.send_file(api::backup::RESTORE, key, options, Box::new(file)).await?;
         let v1::RestoreBackupResponse { header: wire_header, node_id, recovery_epoch, pending_key } =
             response;
         let unlock_key = pending_key.map(super::pending_key).transpose()?;
@@ -170,13 +160,13 @@ impl Client {
         file: File,
     ) -> Result<v1::RestoreSecretsResponse, SendError> {
         let options = v1::BackupPiece { only, ..Default::default() };
-        self.send_file("RestoreSecrets", key, options, Box::new(file)).await
+        self.send_file(api::backup::RESTORE_SECRETS, key, options, Box::new(file)).await
     }
 
-    /// Streams a backup file and its decryption key to the `Backup` method named `method`.
-    async fn send_file<R: prost::Message + Bounded + Default + 'static>(
+    /// Streams a backup file and its decryption key to the daemon.
+    async fn send_file<R: Decode>(
         &self,
-        method: &str,
+        method: Method<Streaming<v1::BackupPiece>, R>,
         mut key: BackupKey,
         options: v1::BackupPiece,
         file: Box<dyn Read + Send + Sync>,
@@ -188,10 +178,9 @@ impl Client {
         };
         let read_error = SharedReadError::default();
         let chunks = FileChunks { first: Some(first), file, read_error: Arc::clone(&read_error) };
-        let path = PathAndQuery::try_from(format!("/coffer.v1.Backup/{method}"))
-            .expect("the method path is valid");
-        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
-        let future = client::client_streaming(&mut grpc, path, Request::new(stream::iter(chunks)));
+        let mut grpc = self.grpc();
+        let future =
+            client::client_streaming(&mut grpc, method.path(), Request::new(stream::iter(chunks)));
         let response = self.request_within(BACKUP_DEADLINE, future).await;
         let read_error = read_error.lock().unwrap_or_else(PoisonError::into_inner).take();
         read_error.map_or_else(|| Ok(response?), |error| Err(SendError::Read(error)))

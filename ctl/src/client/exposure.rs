@@ -1,7 +1,6 @@
 //! Calls for exposure reports and cases. They return the protobuf messages unchanged.
 
-use coffer_proto::v1;
-use coffer_proto::v1::policy_client::PolicyClient;
+use coffer_proto::{api, v1};
 
 use super::streams::ResponseStream;
 use super::{CallError, Client, all_pages};
@@ -19,8 +18,9 @@ impl Client {
         with_reads: bool,
     ) -> Result<Report, CallError> {
         let request = v1::ExposureRequest { subject: subject.to_owned(), since, with_reads };
-        let mut policy = PolicyClient::new(self.channel.clone());
-        let stream = self.request_within(VERIFY_DEADLINE, policy.exposure(request)).await?;
+        let stream = self
+            .request_within(VERIFY_DEADLINE, self.stream(api::policy::EXPOSURE, request))
+            .await?;
         let mut stream = ResponseStream::new(&self.host, stream, false, Ok);
         let mut report = stream.changed().await?;
         while let Some(page) = stream.next().await? {
@@ -32,8 +32,7 @@ impl Client {
     pub(crate) async fn cases(&self) -> Result<Vec<v1::ExposureCase>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
-            let page =
-                self.request(PolicyClient::new(self.channel.clone()).list_cases(request)).await?;
+            let page = self.call(api::policy::LIST_CASES, request).await?;
             Ok((page.cases, page.next))
         };
         all_pages("cases", fetch_page).await
@@ -43,7 +42,6 @@ impl Client {
         &self,
         request: ChangeCaseRequest,
     ) -> Result<v1::ChangeCaseResponse, CallError> {
-        let mut policy = PolicyClient::new(self.channel.clone());
-        self.request_within(VERIFY_DEADLINE, policy.change_case(request)).await
+        self.call_within(VERIFY_DEADLINE, api::policy::CHANGE_CASE, request).await
     }
 }

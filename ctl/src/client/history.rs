@@ -1,8 +1,7 @@
 //! Calls that inspect and import the version history of a secret.
 
 use coffer_core::kv::path_of;
-use coffer_proto::v1;
-use coffer_proto::v1::kv_client::KvClient;
+use coffer_proto::{api, v1};
 
 use super::{CallError, Client};
 use crate::plaintext::Plaintext;
@@ -11,7 +10,7 @@ impl Client {
     /// Returns a secret's settings and versions, including deleted and destroyed ones.
     pub(crate) async fn inspect_history(&self, name: &str) -> Result<v1::KvMetadata, CallError> {
         let request = v1::KvPath { path: path_of(name) };
-        self.request(KvClient::new(self.channel.clone()).inspect(request)).await
+        self.call(api::kv::INSPECT, request).await
     }
 
     /// Replaces a secret's settings and labels, and creates the secret if necessary.
@@ -26,7 +25,7 @@ impl Client {
             labels: Some(v1::Labels { labels: metadata.labels.clone() }),
             ..Default::default()
         };
-        self.request(KvClient::new(self.channel.clone()).configure(request)).await.map(drop)
+        self.call(api::kv::CONFIGURE, request).await.map(drop)
     }
 
     /// Adds a version with its original number and times, if `current` is still current. Without a
@@ -45,7 +44,7 @@ impl Client {
             cas: Some(current.into()),
             merge: false,
         };
-        self.request(KvClient::new(self.channel.clone()).put(request)).await.map(drop)
+        self.call(api::kv::PUT, request).await.map(drop)
     }
 
     /// Deletes or destroys a version, to match its state at the source.
@@ -60,6 +59,6 @@ impl Client {
             mark: mark.into(),
             versions: vec![version.number],
         };
-        self.request(KvClient::new(self.channel.clone()).mark(request)).await.map(drop)
+        self.call(api::kv::MARK, request).await.map(drop)
     }
 }

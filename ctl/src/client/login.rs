@@ -3,8 +3,7 @@
 //! passphrase, touch a key or use a browser.
 
 use coffer_pki::token::RootDigest;
-use coffer_proto::v1;
-use coffer_proto::v1::sessions_client::SessionsClient;
+use coffer_proto::{api, v1};
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
@@ -41,7 +40,7 @@ impl LoginClient<'_> {
             self.connect(&self.context.addrs).await?;
         let response = client
             .request(async {
-                client.access().challenge(request).await.map_err(to_permission_denied)
+                client.unary(api::access::CHALLENGE, request).await.map_err(to_permission_denied)
             })
             .await?;
         non_empty(response.cluster_id.clone(), "the cluster's ID")?;
@@ -59,7 +58,9 @@ impl LoginClient<'_> {
         let addrs = challenger.map_or_else(|| self.context.addrs.clone(), |addr| vec![addr]);
         let ManagerResponse { body: client, addr, root } = self.connect(&addrs).await?;
         let response = client
-            .request(async { client.access().login(request).await.map_err(to_permission_denied) })
+            .request(async {
+                client.unary(api::access::LOGIN, request).await.map_err(to_permission_denied)
+            })
             .await?;
         Ok(ManagerResponse { body: response, addr, root })
     }
@@ -85,8 +86,7 @@ impl Client {
             is_renewable: true,
             ..v1::CreateSessionRequest::default()
         };
-        let session =
-            self.request(SessionsClient::new(self.channel.clone()).create(request)).await?;
+        let session = self.call(api::sessions::CREATE, request).await?;
         non_empty(session.token, "the token").map(Zeroizing::new)
     }
 }

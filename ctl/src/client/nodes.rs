@@ -2,39 +2,32 @@
 
 use std::sync::atomic::Ordering;
 
-use coffer_proto::v1::nodes_client::NodesClient;
+use coffer_proto::api;
 use coffer_proto::v1::{
     self, InitResponse, JoinResponse, JoinTokensResponse, Node, RecoverableState,
     ReenrollNodeResponse, UpdateNodeRequest,
 };
 
-use super::{CallError, Channel, Client, require};
+use super::{CallError, Client, require};
 use crate::limits::{JOIN_DEADLINE, ROLE_CHANGE_DEADLINE};
 
 impl Client {
-    fn nodes_client(&self) -> NodesClient<Channel> {
-        NodesClient::new(self.channel.clone())
-    }
-
     pub(crate) async fn join(&self, request: v1::JoinRequest) -> Result<JoinResponse, CallError> {
-        let mut swarm = self.swarm();
-        self.request_within(JOIN_DEADLINE, swarm.join(request)).await
+        self.call_within(JOIN_DEADLINE, api::swarm::JOIN, request).await
     }
 
     /// Does a dry run of `--force-new-cluster`. Returns how recent this manager's data is, and
     /// whether each of the other managers is reachable.
     pub(crate) async fn preview_force_new_cluster(&self) -> Result<RecoverableState, CallError> {
         let request = v1::InitRequest { dry_run: true, ..v1::InitRequest::default() };
-        let mut swarm = self.swarm();
-        let response = self.request_within(ROLE_CHANGE_DEADLINE, swarm.init(request)).await?;
+        let response = self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::INIT, request).await?;
         Ok(response.recoverable.unwrap_or_default())
     }
 
     pub(crate) async fn force_new_cluster(&self) -> Result<InitResponse, CallError> {
         let request = v1::InitRequest { force_new_cluster: true, ..v1::InitRequest::default() };
-        let mut swarm = self.swarm();
         Ok(super::validate_init(
-            self.request_within(ROLE_CHANGE_DEADLINE, swarm.init(request)).await?,
+            self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::INIT, request).await?,
             false,
         )?
         .0)
@@ -46,7 +39,7 @@ impl Client {
         unless_in_use: bool,
     ) -> Result<v1::LeaveResponse, CallError> {
         let request = v1::LeaveRequest { force, unless_in_use };
-        self.request_within(ROLE_CHANGE_DEADLINE, self.swarm().leave(request)).await
+        self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::LEAVE, request).await
     }
 
     pub(crate) async fn rotate_token(
@@ -54,16 +47,16 @@ impl Client {
         role: v1::NodeRole,
     ) -> Result<JoinTokensResponse, CallError> {
         let request = v1::RotateTokenRequest { role: role.into(), dry_run: false };
-        super::validate_join_tokens(self.request(self.swarm().rotate_token(request)).await?)
+        super::validate_join_tokens(self.call(api::swarm::ROTATE_TOKEN, request).await?)
     }
 
     pub(crate) async fn nodes(&self) -> Result<v1::ListNodesResponse, CallError> {
-        self.request(self.nodes_client().list(v1::ListNodesRequest {})).await
+        self.call(api::nodes::LIST, v1::ListNodesRequest {}).await
     }
 
     pub(crate) async fn inspect_node(&self, reference: &str) -> Result<Node, CallError> {
         let request = v1::InspectNodeRequest { reference: reference.to_owned() };
-        let response = self.request(self.nodes_client().inspect(request)).await?;
+        let response = self.call(api::nodes::INSPECT, request).await?;
         response
             .node
             .filter(|node| !node.id.is_empty())
@@ -90,7 +83,7 @@ impl Client {
             // display.
             self.has_warned.store(true, Ordering::Relaxed);
         }
-        self.request_within(JOIN_DEADLINE, self.nodes_client().update(request)).await?;
+        self.call_within(JOIN_DEADLINE, api::nodes::UPDATE, request).await?;
         Ok(())
     }
 
@@ -102,21 +95,21 @@ impl Client {
             hostname: node.hostname.clone(),
             engine_labels: node.engine_labels.clone(),
         };
-        self.request(self.nodes_client().confirm(request)).await?;
+        self.call(api::nodes::CONFIRM, request).await?;
         Ok(())
     }
 
     pub(crate) async fn remove_node(&self, reference: &str, force: bool) -> Result<(), CallError> {
         let reference = self.resolve_self(reference).await?;
         let request = v1::RemoveNodeRequest { reference, force };
-        self.request(self.nodes_client().remove(request)).await?;
+        self.call(api::nodes::REMOVE, request).await?;
         Ok(())
     }
 
     /// Asks a node to renew its certificate, without waiting for it.
     pub(crate) async fn renew_node(&self, id: &str) -> Result<(), CallError> {
         let request = v1::RenewNodeRequest { reference: id.to_owned() };
-        self.request(self.nodes_client().renew(request)).await?;
+        self.call(api::nodes::RENEW, request).await?;
         Ok(())
     }
 
@@ -127,7 +120,7 @@ impl Client {
     ) -> Result<ReenrollNodeResponse, CallError> {
         let reference = self.resolve_self(reference).await?;
         let request = v1::ReenrollNodeRequest { reference, ttl_secs };
-        let response = self.request(self.nodes_client().reenroll(request)).await?;
+        let response = self.call(api::nodes::REENROLL, request).await?;
         require(&response.node_id, "the node's ID")?;
         require(&response.advertise_addr, "the manager's address")?;
         Ok(response)
@@ -135,6 +128,6 @@ impl Client {
 
     /// Returns the cluster's status as seen by this daemon.
     pub(crate) async fn status(&self) -> Result<v1::StatusResponse, CallError> {
-        self.request(self.swarm().status(v1::StatusRequest {})).await
+        self.call(api::swarm::STATUS, v1::StatusRequest {}).await
     }
 }

@@ -3,9 +3,7 @@
 
 use coffer_core::access::{Names, Role, Verdict};
 use coffer_core::id::ObjectId;
-use coffer_proto::v1;
-use coffer_proto::v1::policy_client::PolicyClient;
-use coffer_proto::v1::requests_client::RequestsClient;
+use coffer_proto::{api, v1};
 
 use super::{CallError, Client, all_pages, invalid_response};
 use crate::limits::PAGES_MAX;
@@ -23,8 +21,7 @@ impl Client {
         let role = role.to_string();
         let names = names.to_string();
         let request = v1::CreateAccessRequest { role, names, duration_secs, reason };
-        let response =
-            self.request(RequestsClient::new(self.channel.clone()).create(request)).await?;
+        let response = self.call(api::requests::CREATE, request).await?;
         let created = response.request.ok_or_else(|| invalid_response("the request is missing"))?;
         Ok((created, response.approvers))
     }
@@ -33,8 +30,7 @@ impl Client {
     pub(crate) async fn requests(&self) -> Result<Vec<AccessRequest>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
-            let page =
-                self.request(RequestsClient::new(self.channel.clone()).list(request)).await?;
+            let page = self.call(api::requests::LIST, request).await?;
             Ok((page.requests, page.next))
         };
         all_pages("requests", fetch_page).await
@@ -46,12 +42,12 @@ impl Client {
         verdict: Verdict,
     ) -> Result<AccessRequest, CallError> {
         let request = v1::CloseAccessRequest { id: id.to_string() };
-        let mut requests = RequestsClient::new(self.channel.clone());
-        match verdict {
-            Verdict::Approved => self.request(requests.approve(request)).await,
-            Verdict::Denied => self.request(requests.deny(request)).await,
-            Verdict::Withdrawn => self.request(requests.withdraw(request)).await,
-        }
+        let method = match verdict {
+            Verdict::Approved => api::requests::APPROVE,
+            Verdict::Denied => api::requests::DENY,
+            Verdict::Withdrawn => api::requests::WITHDRAW,
+        };
+        self.call(method, request).await
     }
 
     /// Exports the access policy, returning its scope and its statements. If the access rules
@@ -66,8 +62,7 @@ impl Client {
         let mut index = None;
         for _ in 0..PAGES_MAX {
             let request = v1::ExportPolicyRequest { scope: scope.clone(), after };
-            let page =
-                self.request(PolicyClient::new(self.channel.clone()).export(request)).await?;
+            let page = self.call(api::policy::EXPORT, request).await?;
             if *index.get_or_insert(page.index) != page.index {
                 (lines, after, index) = (Vec::new(), String::new(), None);
                 continue;
@@ -83,11 +78,11 @@ impl Client {
 
     pub(crate) async fn plan_policy(&self, file: &str) -> Result<PolicyPlan, CallError> {
         let request = v1::PlanPolicyRequest { file: file.to_owned() };
-        self.request(PolicyClient::new(self.channel.clone()).plan(request)).await
+        self.call(api::policy::PLAN, request).await
     }
 
     pub(crate) async fn apply_policy(&self, file: &str, index: u64) -> Result<(), CallError> {
         let request = v1::ApplyPolicyRequest { file: file.to_owned(), index };
-        self.request(PolicyClient::new(self.channel.clone()).apply(request)).await.map(drop)
+        self.call(api::policy::APPLY, request).await.map(drop)
     }
 }

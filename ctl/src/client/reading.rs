@@ -2,8 +2,7 @@
 //! that are wiped on drop.
 
 use coffer_core::name::SecretName;
-use coffer_proto::v1;
-use coffer_proto::v1::secrets_client::SecretsClient;
+use coffer_proto::{api, v1};
 
 use super::{CallError, Client, RejectionKind, invalid_response};
 use crate::grant;
@@ -34,8 +33,7 @@ impl Client {
         let values: Vec<_> = references.iter().take(READ_BATCH_MAX).map(to_request).collect();
         let requested = values.len();
 
-        let mut secrets = SecretsClient::new(self.channel.clone());
-        let response = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
+        let response = self.call(api::secrets::READ, v1::ReadValuesRequest { values }).await?;
 
         let into_wiped = |wire: v1::PlainValue| {
             (

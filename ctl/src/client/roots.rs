@@ -1,14 +1,12 @@
 //! Calls for inspecting and rotating the root CA.
 
-use coffer_proto::client;
-use coffer_proto::v1::roots_client::RootsClient;
+use coffer_proto::api;
 use coffer_proto::v1::{self, RootStatusResponse};
-use tonic::Request;
-use tonic::codegen::http::uri::PathAndQuery;
 use zeroize::Zeroize;
 
-use super::{CallError, Channel, Client, ResponseStream, require};
+use super::{CallError, Client, ResponseStream, require};
 use crate::codec::{Wipe, Wiped};
+use crate::limits::ROLE_CHANGE_DEADLINE;
 use crate::plaintext::Plaintext;
 
 /// The parameters of a root CA rotation.
@@ -30,10 +28,6 @@ impl Wipe for v1::RotateRootRequest {
 }
 
 impl Client {
-    fn roots(&self) -> RootsClient<Channel> {
-        RootsClient::new(self.channel.clone())
-    }
-
     /// Starts a root CA rotation. Returns the names of any managers that were demoted because they
     /// were unreachable.
     pub(crate) async fn rotate_root(
@@ -48,15 +42,12 @@ impl Client {
             compromised: options.is_compromised,
             external: options.external,
         });
-        let path = PathAndQuery::from_static("/coffer.v1.Roots/Rotate");
-        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
-        let call = client::unary::<v1::RotateRootResponse>(&mut grpc, path, Request::new(request));
-        Ok(self.request_within(crate::limits::ROLE_CHANGE_DEADLINE, call).await?.demoted)
+        Ok(self.call_within(ROLE_CHANGE_DEADLINE, api::roots::ROTATE, request).await?.demoted)
     }
 
     /// Aborts the root CA rotation that is in progress.
     pub(crate) async fn abort_root(&self) -> Result<(), CallError> {
-        self.request(self.roots().abort(v1::AbortRootRequest {})).await.map(drop)
+        self.call(api::roots::ABORT, v1::AbortRootRequest {}).await.map(drop)
     }
 
     /// Sets the external CAs that sign certificates with the current root. If the list is empty,
@@ -65,21 +56,18 @@ impl Client {
         &self,
         external_cas: Vec<String>,
     ) -> Result<(), CallError> {
-        self.request(self.roots().sign_by(v1::SignByRequest { external: external_cas }))
-            .await
-            .map(drop)
+        self.call(api::roots::SIGN_BY, v1::SignByRequest { external: external_cas }).await.map(drop)
     }
 
     pub(crate) async fn root_status(&self) -> Result<RootStatusResponse, CallError> {
-        validate_status(self.request(self.roots().status(v1::RootStatusRequest {})).await?)
+        validate_status(self.call(api::roots::STATUS, v1::RootStatusRequest {}).await?)
     }
 
     /// Streams changes to the root CA's status, starting with the current status.
     pub(crate) async fn watch_root(
         &self,
     ) -> Result<ResponseStream<RootStatusResponse, RootStatusResponse>, CallError> {
-        let stream = self.request(self.roots().watch(v1::RootStatusRequest {})).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, validate_status))
+        self.watch(api::roots::WATCH, v1::RootStatusRequest {}, validate_status).await
     }
 }
 

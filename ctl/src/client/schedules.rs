@@ -1,7 +1,7 @@
 //! Calls that change the rotation schedules of secrets.
 
 use coffer_core::secret::Class;
-use coffer_proto::v1;
+use coffer_proto::{api, v1};
 
 use super::{CallError, Client};
 
@@ -10,24 +10,24 @@ impl Client {
         &self,
         request: v1::ScheduleSecretRequest,
     ) -> Result<(), CallError> {
-        self.change(Class::Secret, "Schedule", request).await
+        self.call(api::secrets::SCHEDULE, request).await.map(drop)
     }
 
     pub(crate) async fn unschedule_secret(&self, reference: &str) -> Result<(), CallError> {
-        self.change(Class::Secret, "Unschedule", request(reference)).await
+        self.call(api::secrets::UNSCHEDULE, request(reference)).await.map(drop)
     }
 
     pub(crate) async fn start_round(&self, reference: &str, force: bool) -> Result<(), CallError> {
-        self.change(
-            Class::Secret,
-            "StartRound",
+        self.call(
+            api::secrets::START_ROUND,
             v1::ScheduledSecretRequest { force, ..request(reference) },
         )
         .await
+        .map(drop)
     }
 
     pub(crate) async fn cancel_round(&self, reference: &str) -> Result<(), CallError> {
-        self.change(Class::Secret, "CancelRound", request(reference)).await
+        self.call(api::secrets::CANCEL_ROUND, request(reference)).await.map(drop)
     }
 }
 

@@ -7,12 +7,11 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use coffer_core::secret::Class;
 use coffer_core::words::truncated_list;
-use coffer_proto::client;
-use coffer_proto::codec::{Decode, Encode};
+use coffer_proto::api;
+use coffer_proto::client::Method;
+use coffer_proto::codec::Decode;
 use coffer_proto::v1::{self, Holder};
 use prost::Message;
-use tonic::Request;
-use tonic::codegen::http::uri::PathAndQuery;
 use zeroize::Zeroize;
 
 use super::{CallError, Client, Labels, all_pages, invalid_response, require};
@@ -25,6 +24,16 @@ use crate::{out, random};
 const DATE_NOT_SET: &str = "warning: an unchanged value keeps its expiry date; to change only the date: coffer secret update --expires DATE NAME";
 const DATE_INHERITED: &str = "warning: the new version keeps the old expiry date; if you renewed the key, change the date: coffer secret update --expires DATE NAME";
 const DATE_NOT_INHERITED: &str = "warning: the old value had an expiry date, but the new one has none; to set one on the current version: coffer secret update --expires DATE NAME";
+
+/// Selects the call of this name for secrets or for configs.
+macro_rules! for_class {
+    ($class:expr, $method:ident) => {
+        match $class {
+            Class::Secret => api::secrets::$method,
+            Class::Config => api::configs::$method,
+        }
+    };
+}
 
 /// Settings applied to every object in a create request.
 #[derive(Default)]
@@ -122,8 +131,7 @@ impl Client {
         mut request: Wiped<v1::RotateSecretsRequest>,
     ) -> Result<v1::FolderNotices, CallError> {
         request.0.request_id = random::bytes::<16>().to_vec();
-        let response: v1::RotateSecretsResponse =
-            self.send(Class::Secret, "Rotate", request).await?;
+        let response = self.send(api::secrets::ROTATE, request).await?;
         Ok(response.notices.unwrap_or_default())
     }
 
@@ -151,7 +159,7 @@ impl Client {
             request_id: random::bytes::<16>().to_vec(),
         });
 
-        let response: v1::CreateSecretsResponse = self.send(class, "Create", request).await?;
+        let response = self.send(for_class!(class, CREATE), request).await?;
         response.notices.iter().for_each(print_notices);
 
         if response.ids.len() == count && !response.ids.iter().any(String::is_empty) {
@@ -191,7 +199,7 @@ impl Client {
             request_id: random::bytes::<16>().to_vec(),
         });
 
-        let response: v1::RotateSecretsResponse = self.send(class, "Rotate", request).await?;
+        let response = self.send(for_class!(class, ROTATE), request).await?;
         for warning in response.notices.iter().flat_map(|notices| &notices.warnings) {
             out::notice("warning: ", warning);
         }
@@ -229,7 +237,7 @@ impl Client {
         let fetch_page = async |after| {
             let request =
                 v1::ListSecretsRequest { after, filters: filters.clone(), ..Default::default() };
-            let page: v1::ListSecretsResponse = self.call(class, "List", request).await?;
+            let page = self.call(for_class!(class, LIST), request).await?;
             Ok((page.values, page.next))
         };
         all_pages(&format!("{class}s"), fetch_page).await?.into_iter().map(validate_value).collect()
@@ -241,7 +249,7 @@ impl Client {
         reference: &str,
     ) -> Result<v1::Secret, CallError> {
         let request = v1::InspectSecretRequest { reference: reference.to_owned() };
-        let response: v1::InspectSecretResponse = self.call(class, "Inspect", request).await?;
+        let response = self.call(for_class!(class, INSPECT), request).await?;
         let missing_error = || invalid_response(format!("the {class} is missing"));
         validate_value(response.value.ok_or_else(missing_error)?)
     }
@@ -252,7 +260,7 @@ impl Client {
         reference: &str,
     ) -> Result<(), CallError> {
         let request = v1::RemoveSecretRequest { reference: reference.to_owned() };
-        self.change(class, "Remove", request).await
+        self.call(for_class!(class, REMOVE), request).await.map(drop)
     }
 
     /// Atomically activates one version of each object. An empty version string selects the pending
@@ -266,7 +274,9 @@ impl Client {
     ) -> Result<(), CallError> {
         let to_activation = |(reference, version)| v1::ActivateSecret { reference, version };
         let values = values.into_iter().map(to_activation).collect();
-        self.change(class, "Activate", v1::ActivateSecretsRequest { values, canary, force }).await
+        self.call(for_class!(class, ACTIVATE), v1::ActivateSecretsRequest { values, canary, force })
+            .await
+            .map(drop)
     }
 
     /// Rolls back the objects atomically, and returns the old and new version of each.
@@ -278,7 +288,7 @@ impl Client {
         force: bool,
     ) -> Result<Vec<RollbackStep>, CallError> {
         let request = v1::RollbackSecretsRequest { references: references.to_vec(), to, force };
-        let response: v1::RollbackSecretsResponse = self.call(class, "Rollback", request).await?;
+        let response = self.call(for_class!(class, ROLLBACK), request).await?;
         if response.steps.len() == references.len() {
             Ok(response.steps)
         } else {
@@ -295,7 +305,12 @@ impl Client {
     ) -> Result<(), CallError> {
         let reference = reference.to_owned();
         let number = number.get();
-        self.change(class, "Destroy", v1::DestroyVersionRequest { reference, number, force }).await
+        self.call(
+            for_class!(class, DESTROY),
+            v1::DestroyVersionRequest { reference, number, force },
+        )
+        .await
+        .map(drop)
     }
 
     pub(crate) async fn update_secret(
@@ -316,55 +331,19 @@ impl Client {
             same: None,
             expiry: change.expiry,
         };
-        self.change(class, "Update", request).await
-    }
-
-    pub(super) async fn change<M>(
-        &self,
-        class: Class,
-        method: &str,
-        message: M,
-    ) -> Result<(), CallError>
-    where
-        M: Message + 'static,
-    {
-        let _: v1::ChangeResponse = self.call(class, method, message).await?;
-        Ok(())
+        self.call(for_class!(class, UPDATE), request).await.map(drop)
     }
 
     /// Sends a request that contains values, after checking its size.
-    async fn send<M, R>(
+    async fn send<In: Message + Wipe + 'static, Out: Decode>(
         &self,
-        class: Class,
-        method: &str,
-        request: Wiped<M>,
-    ) -> Result<R, CallError>
-    where
-        M: Message + Wipe + 'static,
-        R: Decode,
-    {
+        method: Method<In, Out>,
+        request: Wiped<In>,
+    ) -> Result<Out, CallError> {
         match request.0.encoded_len() {
             bytes if bytes > REQUEST_BYTES_MAX => Err(CallError::TooLarge { bytes }),
-            _ => self.call(class, method, request).await,
+            _ => self.call(method, request).await,
         }
-    }
-
-    /// Makes a unary call. Calls for secrets and configs differ only in their gRPC
-    /// path, so using the generated clients would mean writing every call twice.
-    pub(super) async fn call<M: Encode, R: Decode>(
-        &self,
-        class: Class,
-        method: &str,
-        message: M,
-    ) -> Result<R, CallError> {
-        let service = match class {
-            Class::Secret => "Secrets",
-            Class::Config => "Configs",
-        };
-        let path = PathAndQuery::try_from(format!("/coffer.v1.{service}/{method}"))
-            .expect("the method path is valid");
-        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
-        self.request(client::unary(&mut grpc, path, Request::new(message))).await
     }
 }
 

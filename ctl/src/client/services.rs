@@ -2,14 +2,13 @@
 
 use coffer_core::service::ServiceSpec;
 use coffer_core::service::task::TaskState;
+use coffer_proto::api;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_proto::v1::{self, LogsChunk, Task};
 use coffer_service_spec::Service;
 use coffer_service_spec::message::encode_spec;
 
-use super::{
-    CallError, Channel, Client, ResponseStream, all_pages, invalid_response, non_empty, require,
-};
+use super::{CallError, Client, ResponseStream, all_pages, invalid_response, non_empty, require};
 use crate::random;
 
 /// A stream of task log lines.
@@ -58,23 +57,19 @@ fn validate_log_line(line: LogsChunk) -> Result<LogsChunk, CallError> {
 }
 
 impl Client {
-    fn services(&self) -> ServicesClient<Channel> {
-        ServicesClient::new(self.channel.clone())
-    }
-
     pub(crate) async fn create_service(&self, spec: &ServiceSpec) -> Result<String, CallError> {
         let request = v1::CreateServiceRequest {
             spec: Some(encode_spec(spec)),
             request_id: random::bytes::<16>().to_vec(),
         };
-        let response = Box::pin(self.request(self.services().create_service(request))).await?;
+        let response = Box::pin(self.call(api::services::CREATE_SERVICE, request)).await?;
         non_empty(response.id, "the service's ID")
     }
 
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListServicesRequest { limit: 0, after };
-            let page = self.request(self.services().list_services(request)).await?;
+            let page = self.call(api::services::LIST_SERVICES, request).await?;
             Ok((page.services, page.next))
         };
         all_pages("services", fetch_page).await?.into_iter().map(decode_service).collect()
@@ -82,7 +77,7 @@ impl Client {
 
     pub(crate) async fn inspect_service(&self, reference: &str) -> Result<Service, CallError> {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
-        let response = self.request(self.services().inspect_service(request)).await?;
+        let response = self.call(api::services::INSPECT_SERVICE, request).await?;
         decode_service(response.service.ok_or_else(|| invalid_response("the service is missing"))?)
     }
 
@@ -92,12 +87,12 @@ impl Client {
         id: &str,
     ) -> Result<ResponseStream<v1::ServiceAndTasks, (Service, Vec<Task>)>, CallError> {
         let request = v1::InspectServiceRequest { reference: id.to_owned() };
-        let stream = self.request(self.services().watch(request)).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, |message: v1::ServiceAndTasks| {
+        self.watch(api::services::WATCH, request, |message: v1::ServiceAndTasks| {
             let tasks = message.tasks.into_iter().map(validate_task).collect::<Result<_, _>>()?;
             let wire = message.service.ok_or_else(|| invalid_response("the service is missing"))?;
             Ok((decode_service(wire)?, tasks))
-        }))
+        })
+        .await
     }
 
     /// Connects to a task's streams. The first message of `input` must name the task.
@@ -105,7 +100,7 @@ impl Client {
         &self,
         input: impl tonic::IntoStreamingRequest<Message = v1::AttachInput>,
     ) -> Result<ResponseStream<v1::AttachOutput, v1::AttachOutput>, CallError> {
-        let stream = self.request(self.services().attach(input)).await?;
+        let stream = self.request(ServicesClient::new(self.channel.clone()).attach(input)).await?;
         Ok(ResponseStream::new(&self.host, stream, true, Ok))
     }
 
@@ -121,7 +116,7 @@ impl Client {
 
     async fn fetch_tasks(&self, reference: String, node: String) -> Result<Vec<Task>, CallError> {
         let request = v1::ListTasksRequest { reference, node };
-        let response = self.request(self.services().tasks(request)).await?;
+        let response = self.call(api::services::TASKS, request).await?;
         response.tasks.into_iter().map(validate_task).collect()
     }
 
@@ -135,7 +130,7 @@ impl Client {
         let expected = service.version_index;
         let spec = Some(encode_spec(spec));
         let request = v1::UpdateServiceRequest { reference, spec, expected };
-        Box::pin(self.request(self.services().update_service(request))).await.map(|_| ())
+        Box::pin(self.call(api::services::UPDATE_SERVICE, request)).await.map(|_| ())
     }
 
     /// Restores a service's previous spec. Fails if the service has changed since the caller
@@ -144,12 +139,12 @@ impl Client {
         let reference = service.id.clone();
         let expected = service.version_index;
         let request = v1::RollbackServiceRequest { reference, expected };
-        self.request(self.services().rollback(request)).await.map(|_| ())
+        self.call(api::services::ROLLBACK, request).await.map(|_| ())
     }
 
     pub(crate) async fn remove_service(&self, reference: &str) -> Result<(), CallError> {
         let request = v1::RemoveServiceRequest { reference: reference.to_owned() };
-        self.request(self.services().remove(request)).await.map(|_| ())
+        self.call(api::services::REMOVE, request).await.map(|_| ())
     }
 
     /// Kills a service's stopping tasks. Returns the number of tasks killed, and the Docker Engine
@@ -159,7 +154,7 @@ impl Client {
         reference: &str,
     ) -> Result<(u64, Vec<String>), CallError> {
         let request = v1::KillTasksRequest { reference: reference.to_owned() };
-        let response = self.request(self.services().kill(request)).await?;
+        let response = self.call(api::services::KILL, request).await?;
         Ok((response.killed, response.engines))
     }
 
@@ -171,7 +166,7 @@ impl Client {
         since: i64,
     ) -> Result<LogLines, CallError> {
         let request = v1::LogsRequest { reference: reference.to_owned(), follow, tail, since };
-        let stream = self.request(self.services().logs(request)).await?;
+        let stream = self.request(self.stream(api::services::LOGS, request)).await?;
         Ok(ResponseStream::new(&self.host, stream, follow, validate_log_line))
     }
 }

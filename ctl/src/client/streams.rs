@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use coffer_proto::v1::events_client::EventsClient;
+use coffer_proto::api;
+use coffer_proto::client::Method;
+use coffer_proto::codec::{Decode, Encode};
 use coffer_proto::v1::{self, Event};
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -65,6 +67,17 @@ impl<W, T> ResponseStream<W, T> {
 }
 
 impl Client {
+    /// Follows a stream that stays open, and converts each of its messages.
+    pub(super) async fn watch<In: Encode, W: Decode, T>(
+        &self,
+        method: Method<In, Streaming<W>>,
+        request: In,
+        convert: fn(W) -> Result<T, CallError>,
+    ) -> Result<ResponseStream<W, T>, CallError> {
+        let stream = self.request(self.stream(method, request)).await?;
+        Ok(ResponseStream::new(&self.host, stream, true, convert))
+    }
+
     /// Streams the events after log index `after`, or only new events if it is `None`. The stream
     /// stops at the time `until`, if that is set.
     pub(crate) async fn events(
@@ -73,9 +86,9 @@ impl Client {
         only_past: bool,
         until: Option<i64>,
     ) -> Result<Events, CallError> {
-        let mut events = EventsClient::new(self.channel.clone());
         let call = async {
-            let result = events.watch(v1::WatchEventsRequest { after, only_past, until }).await;
+            let request = v1::WatchEventsRequest { after, only_past, until };
+            let result = self.stream(api::events::WATCH, request).await;
             result.map(|response| {
                 let forgotten_until = last_discarded_time(response.metadata());
                 response.map(|stream| (stream, forgotten_until))

@@ -1,15 +1,11 @@
 //! Calls for additional join tokens, which exist alongside the default worker and manager tokens.
 
-use coffer_proto::v1::tokens_client::TokensClient;
+use coffer_proto::api;
 use coffer_proto::v1::{self, CreateTokenResponse, Token};
 
-use super::{CallError, Channel, Client, require};
+use super::{CallError, Client, require};
 
 impl Client {
-    fn tokens_client(&self) -> TokensClient<Channel> {
-        TokensClient::new(self.channel.clone())
-    }
-
     pub(crate) async fn create_token(
         &self,
         role: v1::NodeRole,
@@ -17,7 +13,7 @@ impl Client {
         uses: Option<u32>,
     ) -> Result<CreateTokenResponse, CallError> {
         let request = v1::CreateTokenRequest { role: role.into(), ttl_secs, uses };
-        let response = self.request(self.tokens_client().create(request)).await?;
+        let response = self.call(api::tokens::CREATE, request).await?;
         require(response.listed.as_ref().map_or("", |token| &token.id), "the token's ID")?;
         require(&response.token, "the token")?;
         require(&response.advertise_addr, "the manager's address")?;
@@ -25,13 +21,13 @@ impl Client {
     }
 
     pub(crate) async fn tokens(&self) -> Result<Vec<Token>, CallError> {
-        let response = self.request(self.tokens_client().list(v1::ListTokensRequest {})).await?;
+        let response = self.call(api::tokens::LIST, v1::ListTokensRequest {}).await?;
         Ok(response.tokens)
     }
 
     pub(crate) async fn revoke_token(&self, reference: &str) -> Result<(), CallError> {
         let request = v1::RevokeTokenRequest { reference: reference.to_owned() };
-        self.request(self.tokens_client().revoke(request)).await?;
+        self.call(api::tokens::REVOKE, request).await?;
         Ok(())
     }
 }

@@ -1,10 +1,8 @@
 //! Calls that undelete, purge, rename and copy secrets.
 
 use coffer_core::kv;
-use coffer_core::secret::Class;
 use coffer_core::state::Transfer;
-use coffer_proto::v1;
-use coffer_proto::v1::kv_client::KvClient;
+use coffer_proto::{api, v1};
 
 use super::{CallError, Client, all_pages};
 
@@ -19,22 +17,21 @@ impl Client {
         let fetch_page = async |after| {
             let request =
                 v1::ListSecretsRequest { after, filters: filters.clone(), ..Default::default() };
-            let page: v1::ListDeletedResponse =
-                self.call(Class::Secret, "ListDeleted", request).await?;
+            let page = self.call(api::secrets::LIST_DELETED, request).await?;
             Ok((page.secrets, page.next))
         };
         all_pages("deleted secrets", fetch_page).await
     }
 
     pub(crate) async fn undelete_secrets(&self, references: Vec<String>) -> Result<(), CallError> {
-        self.change(Class::Secret, "Undelete", v1::UndeleteSecretsRequest { references }).await
+        self.call(api::secrets::UNDELETE, v1::UndeleteSecretsRequest { references }).await.map(drop)
     }
 
     pub(crate) async fn undelete_version(&self, name: &str, number: u32) -> Result<(), CallError> {
         let path = kv::path_of(name);
         let mark = v1::KvMark::Undelete.into();
         let request = v1::KvMarkRequest { path, mark, versions: vec![number] };
-        self.request(KvClient::new(self.channel.clone()).mark(request)).await.map(drop)
+        self.call(api::kv::MARK, request).await.map(drop)
     }
 
     pub(crate) async fn purge_secret(
@@ -42,7 +39,7 @@ impl Client {
         reference: &str,
     ) -> Result<v1::PurgeSecretResponse, CallError> {
         let request = v1::RemoveSecretRequest { reference: reference.to_owned() };
-        self.call(Class::Secret, "Purge", request).await
+        self.call(api::secrets::PURGE, request).await
     }
 
     pub(crate) async fn plan_transfer(
@@ -53,7 +50,7 @@ impl Client {
     ) -> Result<v1::TransferPlan, CallError> {
         let request =
             v1::PlanTransferRequest { source, target, is_move: transfer == Transfer::Move };
-        self.call(Class::Secret, "PlanTransfer", request).await
+        self.call(api::secrets::PLAN_TRANSFER, request).await
     }
 
     pub(crate) async fn transfer_secret(
@@ -62,10 +59,10 @@ impl Client {
         source: String,
         target: String,
     ) -> Result<(), CallError> {
-        let call = match transfer {
-            Transfer::Move => "Rename",
-            Transfer::Copy => "Copy",
+        let method = match transfer {
+            Transfer::Move => api::secrets::RENAME,
+            Transfer::Copy => api::secrets::COPY,
         };
-        self.change(Class::Secret, call, v1::TransferRequest { source, target }).await
+        self.call(method, v1::TransferRequest { source, target }).await.map(drop)
     }
 }

@@ -1,22 +1,18 @@
 //! Calls for volumes.
 
-use coffer_proto::v1::volumes_client::VolumesClient;
+use coffer_proto::api;
 use coffer_proto::v1::{self, Volume, VolumeSpec};
 
-use super::{CallError, Channel, Client, ResponseStream, all_pages};
+use super::{CallError, Client, ResponseStream, all_pages};
 use crate::random;
 
 impl Client {
-    fn volumes(&self) -> VolumesClient<Channel> {
-        VolumesClient::new(self.channel.clone())
-    }
-
     pub(crate) async fn create_volume(&self, spec: VolumeSpec) -> Result<(), CallError> {
         let request = v1::CreateVolumeRequest {
             spec: Some(spec),
             request_id: random::bytes::<16>().to_vec(),
         };
-        self.request(self.volumes().create_volume(request)).await.map(drop)
+        self.call(api::volumes::CREATE_VOLUME, request).await.map(drop)
     }
 
     pub(crate) async fn update_volume(
@@ -31,26 +27,26 @@ impl Client {
             force,
             ..Default::default()
         };
-        self.request(self.volumes().update_volume(request)).await.map(drop)
+        self.call(api::volumes::UPDATE_VOLUME, request).await.map(drop)
     }
 
     pub(crate) async fn skip_failing_holders(&self, name: &str) -> Result<(), CallError> {
         let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
         let request = v1::UpdateVolumeRequest { spec, skip_failing: true, ..Default::default() };
-        self.request(self.volumes().update_volume(request)).await.map(drop)
+        self.call(api::volumes::UPDATE_VOLUME, request).await.map(drop)
     }
 
     pub(crate) async fn leave_stopped(&self, name: &str, holder: String) -> Result<(), CallError> {
         let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
         let request = v1::UpdateVolumeRequest { spec, leave_stopped: holder, ..Default::default() };
-        self.request(self.volumes().update_volume(request)).await.map(drop)
+        self.call(api::volumes::UPDATE_VOLUME, request).await.map(drop)
     }
 
     /// Lists the volumes, without their nodes and holders.
     pub(crate) async fn list_volumes(&self) -> Result<Vec<Volume>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListVolumesRequest { limit: 0, after };
-            let page = self.request(self.volumes().list_volumes(request)).await?;
+            let page = self.call(api::volumes::LIST_VOLUMES, request).await?;
             Ok((page.volumes, page.next))
         };
         all_pages("volumes", fetch_page).await
@@ -58,7 +54,7 @@ impl Client {
 
     pub(crate) async fn inspect_volume(&self, reference: &str) -> Result<Volume, CallError> {
         let request = v1::InspectVolumeRequest { reference: reference.to_owned() };
-        self.request(self.volumes().inspect_volume(request)).await
+        self.call(api::volumes::INSPECT_VOLUME, request).await
     }
 
     pub(crate) async fn watch_volume(
@@ -66,14 +62,13 @@ impl Client {
         reference: &str,
     ) -> Result<ResponseStream<Volume, Volume>, CallError> {
         let request = v1::InspectVolumeRequest { reference: reference.to_owned() };
-        let stream = self.request(self.volumes().watch_volume(request)).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, Ok))
+        self.watch(api::volumes::WATCH_VOLUME, request, Ok).await
     }
 
     pub(crate) async fn evict_volume(&self, reference: &str, node: &str) -> Result<(), CallError> {
         let request =
             v1::EvictVolumeRequest { reference: reference.to_owned(), node: node.to_owned() };
-        self.request(self.volumes().evict_volume(request)).await.map(drop)
+        self.call(api::volumes::EVICT_VOLUME, request).await.map(drop)
     }
 
     pub(crate) async fn remove_volume(
@@ -82,6 +77,6 @@ impl Client {
         force: bool,
     ) -> Result<(), CallError> {
         let request = v1::RemoveVolumeRequest { reference: reference.to_owned(), force };
-        self.request(self.volumes().remove_volume(request)).await.map(drop)
+        self.call(api::volumes::REMOVE_VOLUME, request).await.map(drop)
     }
 }

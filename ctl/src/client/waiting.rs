@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coffer_core::health::NO_LEADER;
-use coffer_proto::v1;
+use coffer_proto::{api, v1};
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
@@ -54,8 +54,7 @@ impl Client {
             return;
         }
 
-        let mut swarm = self.swarm();
-        let mut status = pin!(swarm.status(v1::StatusRequest {}));
+        let mut status = pin!(self.unary(api::swarm::STATUS, v1::StatusRequest {}));
         let lacks_leader = match timeout(STATUS_TIMEOUT, &mut status).await {
             Ok(status) => lacks_leader(status),
             // The status call can be slow too, because a manager waits for a leader before
@@ -83,7 +82,7 @@ impl Client {
     pub(crate) async fn until_leaderless(&self) {
         loop {
             sleep(NOTICE_DELAY).await;
-            if lacks_leader(self.swarm().status(v1::StatusRequest {}).await) {
+            if lacks_leader(self.unary(api::swarm::STATUS, v1::StatusRequest {}).await) {
                 return;
             }
         }
