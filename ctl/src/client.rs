@@ -8,7 +8,6 @@ mod access;
 mod acme;
 pub(crate) mod audit;
 mod backup;
-mod certificates;
 pub(crate) mod console;
 pub(crate) mod exposure;
 mod history;
@@ -18,17 +17,14 @@ mod policy;
 mod reading;
 mod remote;
 mod roots;
-mod schedules;
 mod secrets;
 mod services;
 mod socket;
 mod streams;
 mod tokens;
 mod trash;
-mod trust;
 mod volumes;
 mod waiting;
-mod webhook;
 mod workload;
 
 use std::borrow::Borrow;
@@ -81,7 +77,6 @@ pub(crate) use roots::RootRotationOptions;
 pub(crate) use secrets::{Content, CreateOptions, MetadataChange, Rotation, print_notices};
 pub(crate) use services::TaskExt;
 pub(crate) use streams::ResponseStream;
-pub(crate) use trust::{AccessToken, AddedLogin, ListedIssuer, NewLogin, NewLoginMethod};
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
@@ -321,25 +316,6 @@ impl Client {
         self.call(api::swarm::UPDATE, request).await?.pending_key.map(pending_key).transpose()
     }
 
-    /// Returns the API port's settings, once the managers have applied them.
-    pub(crate) async fn api_port(&self) -> Result<v1::ApiPortResponse, CallError> {
-        self.call(api::swarm::API_PORT, v1::ApiPortRequest {}).await
-    }
-
-    /// Activates the pending unlock key that has the given version.
-    pub(crate) async fn activate_unlock_key(&self, version: u32) -> Result<(), CallError> {
-        let request = v1::ActivateUnlockKeyRequest { version };
-        self.call(api::swarm::ACTIVATE_UNLOCK_KEY, request).await.map(drop)
-    }
-
-    /// Returns the cluster's time, after making a change to it if one is given.
-    pub(crate) async fn time(
-        &self,
-        change: Option<v1::time_request::Change>,
-    ) -> Result<v1::TimeResponse, CallError> {
-        self.call(api::swarm::TIME, v1::TimeRequest { change }).await
-    }
-
     /// Waits until the managers have applied the last autolock change to their disks.
     pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
         self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::AWAIT_LOCK, v1::AwaitLockRequest {})
@@ -355,13 +331,6 @@ impl Client {
             active: Some(Zeroizing::new(response.unlock_key)).filter(|key| !key.is_empty()),
             pending: response.pending_key.map(pending_key).transpose()?,
         })
-    }
-
-    /// Unlocks the daemon's disk.
-    pub(crate) async fn unlock(&self, key: &str) -> Result<(), CallError> {
-        let request = v1::UnlockRequest { unlock_key: key.to_owned() };
-        self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::UNLOCK, request).await?;
-        Ok(())
     }
 }
 

@@ -20,10 +20,6 @@ pub(crate) fn binding(subject: &SubjectName, role: Role, names: &Names, until: i
 }
 
 impl Client {
-    pub(crate) async fn logout(&self) -> Result<(), CallError> {
-        self.call(api::access::LOGOUT, v1::LogoutRequest {}).await.map(drop)
-    }
-
     pub(crate) async fn who_am_i(&self) -> Result<WhoAmIResponse, CallError> {
         self.call(api::access::WHO_AM_I, v1::WhoAmIRequest {}).await
     }
@@ -73,11 +69,6 @@ impl Client {
         self.call(api::access::GRANT, request).await
     }
 
-    pub(crate) async fn revoke(&self, binding: &Binding) -> Result<(), CallError> {
-        let request = v1::RevokeRequest { binding: Some(binding.clone()) };
-        self.call(api::access::REVOKE, request).await.map(drop)
-    }
-
     /// Creates an invitation and returns its login line and expiry.
     pub(crate) async fn invite(
         &self,
@@ -91,10 +82,6 @@ impl Client {
         Ok((non_empty(response.line, "the login line")?, response.invited_until))
     }
 
-    pub(crate) async fn update_identity(&self, change: IdentityChange) -> Result<(), CallError> {
-        self.call(api::access::UPDATE_IDENTITY, change).await.map(drop)
-    }
-
     pub(crate) async fn update_group(
         &self,
         name: &SubjectName,
@@ -105,11 +92,6 @@ impl Client {
             [add, remove].map(|members| members.iter().map(ToString::to_string).collect());
         let request = v1::UpdateGroupRequest { name: name.to_string(), add, remove };
         self.call(api::access::UPDATE_GROUP, request).await.map(drop)
-    }
-
-    pub(crate) async fn remove_subject(&self, name: &str) -> Result<(), CallError> {
-        let request = v1::RemoveSubjectRequest { name: name.to_owned() };
-        self.call(api::access::REMOVE, request).await.map(drop)
     }
 
     /// Returns the login line for existing users. If `rotate` is set, the API root CA is rotated

@@ -23,14 +23,4 @@ impl Client {
         };
         all_pages("ACME keys", fetch_page).await
     }
-
-    pub(crate) async fn remove_acme_key(&self, id: &str) -> Result<(), CallError> {
-        let request = v1::RemoveAcmeKeyRequest { id: id.to_owned() };
-        self.call(api::acme_keys::REMOVE, request).await.map(drop)
-    }
-
-    pub(crate) async fn resume_acme_key(&self, id: &str) -> Result<(), CallError> {
-        let request = v1::ResumeAcmeKeyRequest { id: id.to_owned() };
-        self.call(api::acme_keys::RESUME, request).await.map(drop)
-    }
 }

@@ -22,22 +22,4 @@ impl Client {
         Ok(ResponseStream::new(&self.host, stream, follow, |message| Ok(message.part))
             .with_min_timeout(VERIFY_DEADLINE))
     }
-
-    /// Asks the managers to verify the integrity of their audit logs.
-    pub(crate) async fn verify_audit(
-        &self,
-        opens: bool,
-        checkpoints: Vec<String>,
-    ) -> Result<v1::VerifyAuditResponse, CallError> {
-        self.call_within(
-            VERIFY_DEADLINE,
-            api::audit::VERIFY,
-            v1::VerifyAuditRequest { opens, checkpoints },
-        )
-        .await
-    }
-
-    pub(crate) async fn checkpoint_audit(&self) -> Result<v1::CheckpointResponse, CallError> {
-        self.call(api::audit::CHECKPOINT, v1::CheckpointRequest {}).await
-    }
 }

@@ -88,13 +88,6 @@ impl Iterator for FileChunks {
 }
 
 impl Client {
-    pub(crate) async fn finish_restore(
-        &self,
-        request: v1::FinishRestoreRequest,
-    ) -> Result<v1::FinishRestoreResponse, CallError> {
-        self.call(api::backup::FINISH_RESTORE, request).await
-    }
-
     /// Updates the backup schedule, keeping any omitted settings. A dry run only validates the
     /// change.
     pub(crate) async fn schedule_backups(

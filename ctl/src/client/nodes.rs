@@ -4,18 +4,14 @@ use std::sync::atomic::Ordering;
 
 use coffer_proto::api;
 use coffer_proto::v1::{
-    self, InitResponse, JoinResponse, JoinTokensResponse, Node, RecoverableState,
-    ReenrollNodeResponse, UpdateNodeRequest,
+    self, InitResponse, JoinTokensResponse, Node, RecoverableState, ReenrollNodeResponse,
+    UpdateNodeRequest,
 };
 
 use super::{CallError, Client, require};
 use crate::limits::{JOIN_DEADLINE, ROLE_CHANGE_DEADLINE};
 
 impl Client {
-    pub(crate) async fn join(&self, request: v1::JoinRequest) -> Result<JoinResponse, CallError> {
-        self.call_within(JOIN_DEADLINE, api::swarm::JOIN, request).await
-    }
-
     /// Does a dry run of `--force-new-cluster`. Returns how recent this manager's data is, and
     /// whether each of the other managers is reachable.
     pub(crate) async fn preview_force_new_cluster(&self) -> Result<RecoverableState, CallError> {
@@ -31,15 +27,6 @@ impl Client {
             false,
         )?
         .0)
-    }
-
-    pub(crate) async fn leave(
-        &self,
-        force: bool,
-        unless_in_use: bool,
-    ) -> Result<v1::LeaveResponse, CallError> {
-        let request = v1::LeaveRequest { force, unless_in_use };
-        self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::LEAVE, request).await
     }
 
     pub(crate) async fn rotate_token(
@@ -87,29 +74,10 @@ impl Client {
         Ok(())
     }
 
-    /// Confirms a node's hostname and engine labels, with the values that the operator saw in
-    /// `node`.
-    pub(crate) async fn confirm_node(&self, node: &Node) -> Result<(), CallError> {
-        let request = v1::ConfirmNodeRequest {
-            reference: node.id.clone(),
-            hostname: node.hostname.clone(),
-            engine_labels: node.engine_labels.clone(),
-        };
-        self.call(api::nodes::CONFIRM, request).await?;
-        Ok(())
-    }
-
     pub(crate) async fn remove_node(&self, reference: &str, force: bool) -> Result<(), CallError> {
         let reference = self.resolve_self(reference).await?;
         let request = v1::RemoveNodeRequest { reference, force };
         self.call(api::nodes::REMOVE, request).await?;
-        Ok(())
-    }
-
-    /// Asks a node to renew its certificate, without waiting for it.
-    pub(crate) async fn renew_node(&self, id: &str) -> Result<(), CallError> {
-        let request = v1::RenewNodeRequest { reference: id.to_owned() };
-        self.call(api::nodes::RENEW, request).await?;
         Ok(())
     }
 

@@ -80,9 +80,4 @@ impl Client {
         let request = v1::PlanPolicyRequest { file: file.to_owned() };
         self.call(api::policy::PLAN, request).await
     }
-
-    pub(crate) async fn apply_policy(&self, file: &str, index: u64) -> Result<(), CallError> {
-        let request = v1::ApplyPolicyRequest { file: file.to_owned(), index };
-        self.call(api::policy::APPLY, request).await.map(drop)
-    }
 }

@@ -1,10 +1,10 @@
-//! Calls for inspecting and rotating the root CA.
+//! Calls for inspecting and rotating the root CA, and for its revocation list.
 
 use coffer_proto::api;
 use coffer_proto::v1::{self, RootStatusResponse};
 use zeroize::Zeroize;
 
-use super::{CallError, Client, ResponseStream, require};
+use super::{CallError, Client, ResponseStream, non_empty, require};
 use crate::codec::{Wipe, Wiped};
 use crate::limits::ROLE_CHANGE_DEADLINE;
 use crate::plaintext::Plaintext;
@@ -45,18 +45,10 @@ impl Client {
         Ok(self.call_within(ROLE_CHANGE_DEADLINE, api::roots::ROTATE, request).await?.demoted)
     }
 
-    /// Aborts the root CA rotation that is in progress.
-    pub(crate) async fn abort_root(&self) -> Result<(), CallError> {
-        self.call(api::roots::ABORT, v1::AbortRootRequest {}).await.map(drop)
-    }
-
-    /// Sets the external CAs that sign certificates with the current root. If the list is empty,
-    /// the managers sign certificates themselves.
-    pub(crate) async fn set_external_cas(
-        &self,
-        external_cas: Vec<String>,
-    ) -> Result<(), CallError> {
-        self.call(api::roots::SIGN_BY, v1::SignByRequest { external: external_cas }).await.map(drop)
+    /// Returns the certificate revocation list as PEM.
+    pub(crate) async fn crl(&self) -> Result<String, CallError> {
+        let response = self.call(api::certificates::CRL, v1::CrlRequest {}).await?;
+        non_empty(response.list, "the CRL")
     }
 
     pub(crate) async fn root_status(&self) -> Result<RootStatusResponse, CallError> {

@@ -274,9 +274,8 @@ impl Client {
     ) -> Result<(), CallError> {
         let to_activation = |(reference, version)| v1::ActivateSecret { reference, version };
         let values = values.into_iter().map(to_activation).collect();
-        self.call(for_class!(class, ACTIVATE), v1::ActivateSecretsRequest { values, canary, force })
-            .await
-            .map(drop)
+        let request = v1::ActivateSecretsRequest { values, canary, force };
+        self.call(for_class!(class, ACTIVATE), request).await.map(drop)
     }
 
     /// Rolls back the objects atomically, and returns the old and new version of each.
@@ -304,13 +303,8 @@ impl Client {
         force: bool,
     ) -> Result<(), CallError> {
         let reference = reference.to_owned();
-        let number = number.get();
-        self.call(
-            for_class!(class, DESTROY),
-            v1::DestroyVersionRequest { reference, number, force },
-        )
-        .await
-        .map(drop)
+        let request = v1::DestroyVersionRequest { reference, number: number.get(), force };
+        self.call(for_class!(class, DESTROY), request).await.map(drop)
     }
 
     pub(crate) async fn update_secret(

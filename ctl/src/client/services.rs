@@ -147,17 +147,6 @@ impl Client {
         self.call(api::services::REMOVE, request).await.map(|_| ())
     }
 
-    /// Kills a service's stopping tasks. Returns the number of tasks killed, and the Docker Engine
-    /// nodes that still have stopping tasks, which Coffer cannot kill.
-    pub(crate) async fn kill_tasks(
-        &self,
-        reference: &str,
-    ) -> Result<(u64, Vec<String>), CallError> {
-        let request = v1::KillTasksRequest { reference: reference.to_owned() };
-        let response = self.call(api::services::KILL, request).await?;
-        Ok((response.killed, response.engines))
-    }
-
     pub(crate) async fn logs(
         &self,
         reference: &str,

@@ -24,10 +24,4 @@ impl Client {
         let response = self.call(api::tokens::LIST, v1::ListTokensRequest {}).await?;
         Ok(response.tokens)
     }
-
-    pub(crate) async fn revoke_token(&self, reference: &str) -> Result<(), CallError> {
-        let request = v1::RevokeTokenRequest { reference: reference.to_owned() };
-        self.call(api::tokens::REVOKE, request).await?;
-        Ok(())
-    }
 }

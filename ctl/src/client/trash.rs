@@ -1,6 +1,5 @@
-//! Calls that undelete, purge, rename and copy secrets.
+//! Calls that list deleted secrets, and that plan a move or a copy.
 
-use coffer_core::kv;
 use coffer_core::state::Transfer;
 use coffer_proto::{api, v1};
 
@@ -23,25 +22,6 @@ impl Client {
         all_pages("deleted secrets", fetch_page).await
     }
 
-    pub(crate) async fn undelete_secrets(&self, references: Vec<String>) -> Result<(), CallError> {
-        self.call(api::secrets::UNDELETE, v1::UndeleteSecretsRequest { references }).await.map(drop)
-    }
-
-    pub(crate) async fn undelete_version(&self, name: &str, number: u32) -> Result<(), CallError> {
-        let path = kv::path_of(name);
-        let mark = v1::KvMark::Undelete.into();
-        let request = v1::KvMarkRequest { path, mark, versions: vec![number] };
-        self.call(api::kv::MARK, request).await.map(drop)
-    }
-
-    pub(crate) async fn purge_secret(
-        &self,
-        reference: &str,
-    ) -> Result<v1::PurgeSecretResponse, CallError> {
-        let request = v1::RemoveSecretRequest { reference: reference.to_owned() };
-        self.call(api::secrets::PURGE, request).await
-    }
-
     pub(crate) async fn plan_transfer(
         &self,
         transfer: Transfer,
@@ -51,18 +31,5 @@ impl Client {
         let request =
             v1::PlanTransferRequest { source, target, is_move: transfer == Transfer::Move };
         self.call(api::secrets::PLAN_TRANSFER, request).await
-    }
-
-    pub(crate) async fn transfer_secret(
-        &self,
-        transfer: Transfer,
-        source: String,
-        target: String,
-    ) -> Result<(), CallError> {
-        let method = match transfer {
-            Transfer::Move => api::secrets::RENAME,
-            Transfer::Copy => api::secrets::COPY,
-        };
-        self.call(method, v1::TransferRequest { source, target }).await.map(drop)
     }
 }

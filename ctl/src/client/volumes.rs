@@ -30,18 +30,6 @@ impl Client {
         self.call(api::volumes::UPDATE_VOLUME, request).await.map(drop)
     }
 
-    pub(crate) async fn skip_failing_holders(&self, name: &str) -> Result<(), CallError> {
-        let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
-        let request = v1::UpdateVolumeRequest { spec, skip_failing: true, ..Default::default() };
-        self.call(api::volumes::UPDATE_VOLUME, request).await.map(drop)
-    }
-
-    pub(crate) async fn leave_stopped(&self, name: &str, holder: String) -> Result<(), CallError> {
-        let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
-        let request = v1::UpdateVolumeRequest { spec, leave_stopped: holder, ..Default::default() };
-        self.call(api::volumes::UPDATE_VOLUME, request).await.map(drop)
-    }
-
     /// Lists the volumes, without their nodes and holders.
     pub(crate) async fn list_volumes(&self) -> Result<Vec<Volume>, CallError> {
         let fetch_page = async |after| {
@@ -63,20 +51,5 @@ impl Client {
     ) -> Result<ResponseStream<Volume, Volume>, CallError> {
         let request = v1::InspectVolumeRequest { reference: reference.to_owned() };
         self.watch(api::volumes::WATCH_VOLUME, request, Ok).await
-    }
-
-    pub(crate) async fn evict_volume(&self, reference: &str, node: &str) -> Result<(), CallError> {
-        let request =
-            v1::EvictVolumeRequest { reference: reference.to_owned(), node: node.to_owned() };
-        self.call(api::volumes::EVICT_VOLUME, request).await.map(drop)
-    }
-
-    pub(crate) async fn remove_volume(
-        &self,
-        reference: &str,
-        force: bool,
-    ) -> Result<(), CallError> {
-        let request = v1::RemoveVolumeRequest { reference: reference.to_owned(), force };
-        self.call(api::volumes::REMOVE_VOLUME, request).await.map(drop)
     }
 }

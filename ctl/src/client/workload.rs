@@ -2,9 +2,7 @@
 
 use coffer_proto::api;
 use coffer_proto::client;
-use coffer_proto::v1::{
-    self, Cert, CertAuthorityStatus, CertProfile, CertRotation, TaskCertsResponse,
-};
+use coffer_proto::v1::{self, Cert, CertAuthorityStatus, CertProfile, TaskCertsResponse};
 use tonic::Request;
 use zeroize::Zeroize;
 
@@ -47,41 +45,14 @@ impl Client {
         self.call(api::certs::INSPECT, request).await
     }
 
-    pub(crate) async fn revoke_certs(
-        &self,
-        request: v1::RevokeCertRequest,
-    ) -> Result<(), CallError> {
-        self.call(api::certs::REVOKE, request).await.map(drop)
-    }
-
-    pub(crate) async fn renew_certs(&self, service: &str) -> Result<(), CallError> {
-        let request = v1::RenewCertsRequest { service: service.to_owned() };
-        self.call(api::certs::RENEW, request).await.map(drop)
-    }
-
     pub(crate) async fn task_certs(&self, service: &str) -> Result<TaskCertsResponse, CallError> {
         let request = v1::TaskCertsRequest { service: service.to_owned() };
         self.call(api::certs::TASKS, request).await
     }
 
-    /// Creates a profile, or updates it if it still has the `expected` version.
-    pub(crate) async fn put_cert_profile(
-        &self,
-        profile: CertProfile,
-        expected: Option<u64>,
-    ) -> Result<(), CallError> {
-        let request = v1::PutCertProfileRequest { profile: Some(profile), expected };
-        self.call(api::cert_profiles::PUT, request).await.map(drop)
-    }
-
     pub(crate) async fn cert_profiles(&self) -> Result<Vec<CertProfile>, CallError> {
         let request = v1::ListCertProfilesRequest {};
         Ok(self.call(api::cert_profiles::LIST, request).await?.profiles)
-    }
-
-    pub(crate) async fn remove_cert_profile(&self, name: &str) -> Result<(), CallError> {
-        let request = v1::RemoveCertProfileRequest { name: name.to_owned() };
-        self.call(api::cert_profiles::REMOVE, request).await.map(drop)
     }
 
     pub(crate) async fn cert_roots(
@@ -99,14 +70,6 @@ impl Client {
 
     pub(crate) async fn cert_authority(&self) -> Result<CertAuthorityStatus, CallError> {
         self.call(api::cert_authority::STATUS, v1::CertAuthorityRequest {}).await
-    }
-
-    pub(crate) async fn rotate_cert_authority(
-        &self,
-        step: CertRotation,
-    ) -> Result<CertAuthorityStatus, CallError> {
-        let request = v1::RotateCertAuthorityRequest { step: step.into() };
-        self.call(api::cert_authority::ROTATE, request).await
     }
 
     pub(crate) async fn cert_authority_csr(&self) -> Result<String, CallError> {

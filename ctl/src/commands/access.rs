@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 
 use coffer_core::access::{Kind, Names, Verb};
+use coffer_proto::{api, v1};
 
 use crate::args::EndArgs;
 use crate::args::{
@@ -194,8 +195,9 @@ async fn revoke(host: &Host, args: &BindingArgs, if_exists: bool) -> Result<(), 
     let subject = &args.subject;
     let role = display::format_binding(&binding);
 
-    match client.revoke(&binding).await {
-        Ok(()) => {
+    let request = v1::RevokeRequest { binding: Some(binding.clone()) };
+    match client.call(api::access::REVOKE, request).await {
+        Ok(_) => {
             out::line(format_args!("{subject} is no longer {role}."))?;
             if if_exists {
                 out::error_line(format_args!("Revoked: the binding of {subject} as {role}."));
@@ -235,7 +237,7 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
         suspended: Some(suspended),
         ..IdentityChange::default()
     };
-    let update = async |name: &str| client.update_identity(change(name)).await;
+    let update = async |name: &str| client.call(api::access::UPDATE_IDENTITY, change(name)).await;
     if suspended {
         cut_off(&client, names, update).await
     } else {
@@ -245,20 +247,23 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
 
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    cut_off(&client, names, async |name| client.remove_subject(name).await).await
+    let remove = async |name: &str| {
+        client.call(api::access::REMOVE, v1::RemoveSubjectRequest { name: name.to_owned() }).await
+    };
+    cut_off(&client, names, remove).await
 }
 
 /// Suspends or removes subjects, and says what is left to do for each.
-async fn cut_off(
+async fn cut_off<T>(
     client: &Client,
     names: &[String],
-    change: impl AsyncFn(&str) -> Result<(), CallError>,
+    change: impl AsyncFn(&str) -> Result<T, CallError>,
 ) -> Result<(), Failure> {
     let mut errors = Vec::new();
     let mut changed = Vec::new();
     for name in names {
         match change(name).await {
-            Ok(()) => changed.push(name),
+            Ok(_) => changed.push(name),
             Err(error) => errors.push(error),
         }
     }
@@ -278,7 +283,7 @@ async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
         keep_acme_keys: args.keep_acme_keys,
         ..IdentityChange::default()
     };
-    Client::connect(host).await?.update_identity(change).await?;
+    Client::connect(host).await?.call(api::access::UPDATE_IDENTITY, change).await?;
     Ok(out::line(args.name)?)
 }
 

@@ -1,6 +1,7 @@
 //! `coffer cluster api`: shows the API port's settings, where each manager listens, and its CA.
 
-use coffer_proto::v1::{ApiPortManager, ApiPortResponse};
+use coffer_proto::api;
+use coffer_proto::v1::{ApiPortManager, ApiPortRequest, ApiPortResponse};
 use serde::Serialize;
 
 use super::cluster::ClusterError;
@@ -58,7 +59,8 @@ impl<'a> ManagerRow<'a> {
 
 /// Prints the settings and the managers, or only the CA certificate.
 pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result<(), Failure> {
-    let port = Client::connect(host).await?.api_port().await?;
+    let client = Client::connect(host).await?;
+    let port = client.call(api::swarm::API_PORT, ApiPortRequest {}).await?;
     if only_ca {
         return match port.ca.trim_end() {
             "" => Err(ClusterError::ApiPortOff.into()),
@@ -100,7 +102,7 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
 
 /// Shows the result of a change to the settings, and fails if a manager could not apply it.
 pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
-    let port = client.api_port().await?;
+    let port = client.call(api::swarm::API_PORT, ApiPortRequest {}).await?;
     out::progress(format_args!("\n{}", manager_table(&port)))?;
     let listeners = || port.managers.iter().filter_map(|manager| manager.listener.as_ref());
     if let Some(failed) = listeners().find(|listener| !listener.problem.is_empty()) {

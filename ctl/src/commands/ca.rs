@@ -1,6 +1,9 @@
 //! `coffer cluster ca`: the root certificate, and the certificates it has issued and revoked.
 
-use coffer_proto::v1::{Certificate, VerifyCertificateLogResponse};
+use coffer_proto::api;
+use coffer_proto::v1::{
+    Certificate, CertificateLogRequest, VerifyCertificateLogRequest, VerifyCertificateLogResponse,
+};
 use data_encoding::HEXLOWER;
 use serde_json::json;
 
@@ -9,6 +12,7 @@ use crate::client::{Client, Labels};
 use crate::commands::root;
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::limits::VERIFY_DEADLINE;
 use crate::lines::LineFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::{human, out};
@@ -46,7 +50,9 @@ pub(crate) async fn run(host: &Host, args: CaArgs) -> Result<(), Failure> {
         CaCommand::Crl(format) => print_pem("CRL", &client.crl().await?, format),
         CaCommand::Log(CaLogArgs { verify: true, list, .. }) => {
             let format = LineFormat::parse(list.format.as_deref())?;
-            let report = client.verify_certificates().await?;
+            let request = VerifyCertificateLogRequest {};
+            let report =
+                client.call_within(VERIFY_DEADLINE, api::certificates::VERIFY_LOG, request).await?;
             let head = HEXLOWER.encode(&report.head);
             let fields = json!({ "First": report.first, "Count": report.count, "Head": head });
             let text = verdict(report)?;
@@ -63,8 +69,11 @@ pub(super) fn print_pem(field: &str, pem: &str, format: JsonArgs) -> Result<(), 
 
 async fn list(client: &Client, args: &CaLogArgs) -> Result<(), Failure> {
     let format = Format::parse(args.list.format.as_deref(), args.list.quiet)?;
-    let certificates = client.certificates(args.lines, args.before).await?;
-    let rows = certificates.into_iter().map(row).collect();
+    let request =
+        CertificateLogRequest { limit: args.lines.unwrap_or(0), before: args.before.unwrap_or(0) };
+    // Use a long timeout, because the daemon reads older entries from the audit log.
+    let log = client.call_within(VERIFY_DEADLINE, api::certificates::LOG, request).await?;
+    let rows = log.certificates.into_iter().map(row).collect();
     Listing { columns: COLUMNS, rows }.print(&format)
 }
 

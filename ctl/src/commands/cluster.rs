@@ -3,8 +3,9 @@
 use std::io::{IsTerminal, Read};
 
 use coffer_core::state::command::Refusal;
+use coffer_proto::api;
 use coffer_proto::v1::{
-    Availability, InitRequest, InitResponse, JoinRequest, NodeRole, ProbedManager,
+    Availability, InitRequest, InitResponse, JoinRequest, LeaveRequest, NodeRole, ProbedManager,
     RecoverableState, UpdateNodeRequest,
 };
 use serde_json::json;
@@ -18,6 +19,7 @@ use crate::commands::{api_port, lock, role_progress, root};
 use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::limits::{JOIN_DEADLINE, ROLE_CHANGE_DEADLINE};
 use crate::{clock, human, out};
 
 /// Printed before the error when `init` succeeds but switching to the external CA fails.
@@ -232,7 +234,7 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         token => token.to_owned(),
     };
     let client = Client::connect(host).await?;
-    let joining = client.join(JoinRequest {
+    let request = JoinRequest {
         remote: args.remote,
         token,
         advertise_addr: args.advertise_addr,
@@ -240,7 +242,8 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         listen_addr: String::new(),
         volumes: args.volumes,
         if_missing: args.if_missing.is_set,
-    });
+    };
+    let joining = client.call_within(JOIN_DEADLINE, api::swarm::JOIN, request);
     let joined = role_progress::show(host, "self", joining).await?;
     if !joined.done {
         return Err(ClusterError::StillJoining.into());
@@ -283,7 +286,8 @@ pub(crate) async fn leave(
     yes: bool,
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let mut response = client.leave(force, !yes).await?;
+    let request = LeaveRequest { force, unless_in_use: !yes };
+    let mut response = client.call_within(ROLE_CHANGE_DEADLINE, api::swarm::LEAVE, request).await?;
     if !response.holders.is_empty() {
         out::error_line("Leaving removes the files of this node's volumes, which are in use by:");
         for holder in &response.holders {
@@ -292,7 +296,8 @@ pub(crate) async fn leave(
         if !std::io::stdin().is_terminal() || !is_confirmed(host, "Leave anyway?") {
             return Err(Failure::new("this node has not left: stop those holders, or pass --yes"));
         }
-        response = client.leave(force, false).await?;
+        let request = LeaveRequest { force, unless_in_use: false };
+        response = client.call_within(ROLE_CHANGE_DEADLINE, api::swarm::LEAVE, request).await?;
     }
     if response.is_still_listed {
         out::error_line(

@@ -6,14 +6,14 @@ use crate::exit::{self, Failure};
 use crate::out;
 
 /// Calls `call` on each name or ID, and prints each one for which the call succeeded.
-pub(super) async fn run_and_print(
+pub(super) async fn run_and_print<T>(
     references: &[String],
-    call: impl AsyncFn(&str) -> Result<(), CallError>,
+    call: impl AsyncFn(&str) -> Result<T, CallError>,
 ) -> Result<(), Failure> {
     let mut errors = Vec::new();
     for reference in references {
         match call(reference.as_str()).await {
-            Ok(()) => out::progress(reference)?,
+            Ok(_) => out::progress(reference)?,
             Err(error) => errors.push(error),
         }
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
 
-use coffer_proto::v1::AwaitLockResponse;
+use coffer_proto::api;
+use coffer_proto::v1::{ActivateUnlockKeyRequest, AwaitLockResponse, UnlockRequest};
 use zeroize::Zeroizing;
 
 use crate::args::JsonArgs;
@@ -11,6 +12,7 @@ use crate::client::{CallError, Client, PendingKey, RejectionKind, UnlockKeys};
 use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::{Host, ReadConsistency};
+use crate::limits::ROLE_CHANGE_DEADLINE;
 use crate::plaintext::ReadError;
 use crate::{out, prompt};
 
@@ -75,8 +77,10 @@ async fn activate_if_printed(
 ) -> Result<(), Failure> {
     // Unlike in other commands, a closed pipe is a failure here.
     printed.map_err(|error| LockError::NotPrinted(error.to_string()))?;
-    let activated = client.activate_unlock_key(key.version).await;
-    Ok(activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?)
+    let request = ActivateUnlockKeyRequest { version: key.version };
+    let activated = client.call(api::swarm::ACTIVATE_UNLOCK_KEY, request).await;
+    activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?;
+    Ok(())
 }
 
 /// Finishes `cluster update --autolock`. `key` is the new unlock key if autolock is being turned
@@ -216,7 +220,9 @@ pub(crate) async fn read_key_and_unlock(client: &Client) -> Result<(), Failure> 
         read_first_line(std::io::stdin())?
     };
     let text = std::str::from_utf8(&input).map_err(|_| LockError::Text)?;
-    Ok(client.unlock(text.trim()).await?)
+    let request = UnlockRequest { unlock_key: text.trim().to_owned() };
+    client.call_within(ROLE_CHANGE_DEADLINE, api::swarm::UNLOCK, request).await?;
+    Ok(())
 }
 
 /// Reads the first line, without its newline.

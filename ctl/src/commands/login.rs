@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use coffer_pki::login::{LoginLine, LoginLineError, code_text, is_addr};
 use coffer_pki::token::RootDigest;
+use coffer_proto::{api, v1};
 use zeroize::Zeroizing;
 
 use crate::args::LoginArgs;
@@ -315,7 +316,11 @@ fn order_addrs(responder: String, saved: &[String], others: Vec<String>) -> Vec<
 /// Logs out. The session key is deleted even if no manager is reachable.
 pub(crate) async fn logout(host: &Host) -> Result<(), Failure> {
     let name = &host.context().ok_or(LoginError::Local)?.name;
-    let result = async { Client::connect(host).await?.logout().await }.await;
+    let result = async {
+        let client = Client::connect(host).await?;
+        client.call(api::access::LOGOUT, v1::LogoutRequest {}).await.map(drop)
+    }
+    .await;
     session::remove(name)?;
     match result {
         Ok(()) | Err(CallError::LoggedOut(_)) => {

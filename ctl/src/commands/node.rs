@@ -3,9 +3,10 @@
 mod pretty;
 pub(crate) mod renew;
 
+use coffer_proto::api;
 use coffer_proto::v1::{
-    Availability, ListNodesResponse, ManagerStatus, Node, NodeRole, ReenrollNodeResponse,
-    UpdateNodeRequest,
+    Availability, ConfirmNodeRequest, ListNodesResponse, ManagerStatus, Node, NodeRole,
+    ReenrollNodeResponse, UpdateNodeRequest,
 };
 use coffer_service_spec::objects;
 use serde_json::Value;
@@ -186,7 +187,13 @@ pub(crate) async fn confirm(host: &Host, references: &[String]) -> Result<(), Fa
     let client = Client::connect(host).await?;
     for reference in references {
         let node = client.inspect_node(reference).await?;
-        client.confirm_node(&node).await?;
+        // Confirm the values that are printed, even if the node has since reported others.
+        let request = ConfirmNodeRequest {
+            reference: node.id.clone(),
+            hostname: node.hostname.clone(),
+            engine_labels: node.engine_labels.clone(),
+        };
+        client.call(api::nodes::CONFIRM, request).await?;
         let labels = node.engine_labels.iter().map(|(key, value)| format!("{key}={value}"));
         let details: Vec<_> = std::iter::once(node.hostname.clone()).chain(labels).collect();
         out::progress(format_args!("Node {} is confirmed as {}.", node.id, details.join(", ")))?;

@@ -7,7 +7,8 @@ mod progress;
 use std::path::Path;
 
 use coffer_core::secret::Class;
-use coffer_proto::v1::RootStatusResponse;
+use coffer_proto::api;
+use coffer_proto::v1::{AbortRootRequest, RootStatusResponse, SignByRequest};
 use serde_json::json;
 
 use crate::args::{ExternalCa, RootArgs};
@@ -61,7 +62,7 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
 
     let client = Client::connect(host).await?;
     if args.abort {
-        client.abort_root().await?;
+        client.call(api::roots::ABORT, AbortRootRequest {}).await?;
         return follow(&client, args.detach, args.quiet).await;
     }
 
@@ -165,7 +166,8 @@ pub(crate) async fn set_external_cas(
             return Err(RootError::OtherRoot.into());
         }
     }
-    Ok(client.set_external_cas(urls(external_cas)?).await?)
+    client.call(api::roots::SIGN_BY, SignByRequest { external: urls(external_cas)? }).await?;
+    Ok(())
 }
 
 fn read(path: &Path) -> Result<Plaintext, Failure> {

@@ -6,6 +6,7 @@ mod error;
 mod pretty;
 
 use coffer_core::service::{Keyword, ServiceSpec};
+use coffer_proto::{api, v1};
 use coffer_service_spec::{Service, docker};
 
 use crate::args::{FilterArgs, ListArgs};
@@ -137,7 +138,9 @@ pub(crate) async fn remove_and_kill(host: &Host, references: &[String]) -> Resul
     let remove = async |reference: &str| {
         let id = client.inspect_service(reference).await?.id;
         client.remove_service(&id).await?;
-        Ok((reference.to_owned(), client.kill_tasks(&id).await?.1))
+        let response =
+            client.call(api::services::KILL, v1::KillTasksRequest { reference: id }).await?;
+        Ok((reference.to_owned(), response.engines))
     };
     let (removed, errors) = for_each::find(references, remove).await;
     removed.iter().try_for_each(|(reference, _)| out::progress(reference))?;
@@ -147,7 +150,10 @@ pub(crate) async fn remove_and_kill(host: &Host, references: &[String]) -> Resul
 
 /// Kills the stopping tasks of a service.
 pub(crate) async fn kill(host: &Host, reference: &str) -> Result<(), Failure> {
-    let (killed, engines) = Client::connect(host).await?.kill_tasks(reference).await?;
+    let client = Client::connect(host).await?;
+    let request = v1::KillTasksRequest { reference: reference.to_owned() };
+    let v1::KillTasksResponse { killed, engines } =
+        client.call(api::services::KILL, request).await?;
     if killed > 0 {
         out::progress(format!("{reference}: tasks killed: {killed}"))?;
     } else if engines.is_empty() {

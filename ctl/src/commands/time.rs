@@ -3,8 +3,9 @@
 use std::io::{self, IsTerminal};
 
 use coffer_core::time::{Timestamp, format_approximate_duration};
-use coffer_proto::v1::TimeResponse;
+use coffer_proto::api;
 use coffer_proto::v1::time_request::Change;
+use coffer_proto::v1::{TimeRequest, TimeResponse};
 use serde_json::json;
 
 use super::secret::confirm::is_confirmed;
@@ -25,7 +26,7 @@ enum SetBackError {
 
 pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let time = client.time(None).await?;
+    let time = client.call(api::swarm::TIME, TimeRequest { change: None }).await?;
 
     if args.set_back {
         return set_back(host, &client, &time, args.yes).await;
@@ -35,7 +36,8 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
         return Ok(out::line("There is no hold.")?);
     }
     if args.end_hold {
-        client.time(Some(Change::EndHold(true))).await?;
+        let change = Some(Change::EndHold(true));
+        client.call(api::swarm::TIME, TimeRequest { change }).await?;
         return Ok(out::line("The hold has ended. Whatever has expired can now be deleted.")?);
     }
 
@@ -68,7 +70,8 @@ async fn set_back(
         return Err(SetBackError::Canceled.into());
     }
 
-    let time = client.time(Some(Change::SetBack(time.clocks))).await?;
+    let change = Some(Change::SetBack(time.clocks));
+    let time = client.call(api::swarm::TIME, TimeRequest { change }).await?;
     Ok(out::line(format_args!("The cluster's time is now {}.", date(time.now)))?)
 }
 

@@ -1,7 +1,8 @@
 //! `coffer cluster join-token create`, `ls` and `revoke`: manage additional join tokens, which
 //! exist alongside the default worker and manager tokens.
 
-use coffer_proto::v1::{NodeRole, Token, TokenStatus};
+use coffer_proto::api;
+use coffer_proto::v1::{NodeRole, RevokeTokenRequest, Token, TokenStatus};
 use serde::Serialize;
 
 use crate::args::{CreateTokenArgs, ListArgs, TokenCommand};
@@ -148,8 +149,11 @@ fn times(token: &Token, now_ns: i64) -> [String; 2] {
 
 async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    for_each::run_and_print(references, async |reference| client.revoke_token(reference).await)
-        .await
+    for_each::run_and_print(references, async |reference| {
+        let request = RevokeTokenRequest { reference: reference.to_owned() };
+        client.call(api::tokens::REVOKE, request).await
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -9,7 +9,11 @@ use std::time::Duration;
 use coffer_core::name::{Folded, ServiceName};
 use coffer_core::secret::Class;
 use coffer_core::service::{ServiceSpec, TaskSpec};
-use coffer_proto::v1::{ChangeState, Volume, VolumeNode, VolumePlacement, VolumeSpec};
+use coffer_proto::api;
+use coffer_proto::v1::{
+    ChangeState, EvictVolumeRequest, RemoveVolumeRequest, UpdateVolumeRequest, Volume, VolumeNode,
+    VolumePlacement, VolumeSpec,
+};
 use coffer_service_spec::message::{decode_volume, encode_volume};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -45,14 +49,17 @@ pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failu
         VolumeCommand::Evict { reference, nodes } => {
             let client = Client::connect(host).await?;
             for_each::run_and_print(&nodes, async |node| {
-                client.evict_volume(&reference, node).await
+                let request =
+                    EvictVolumeRequest { reference: reference.clone(), node: node.to_owned() };
+                client.call(api::volumes::EVICT_VOLUME, request).await
             })
             .await
         }
         VolumeCommand::Rm { force, references } => {
             let client = Client::connect(host).await?;
             for_each::run_and_print(&references, async |name| {
-                client.remove_volume(name, force).await
+                let request = RemoveVolumeRequest { reference: name.to_owned(), force };
+                client.call(api::volumes::REMOVE_VOLUME, request).await
             })
             .await
         }
@@ -166,11 +173,17 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
 
     let spec = VolumeSpec { placement, ..encode_volume(&name, &contents) };
     client.update_volume(spec, version_index, args.force).await?;
+
+    // These requests only name the volume, and leave its contents alone.
+    let spec = Some(VolumeSpec { name: name.clone(), ..VolumeSpec::default() });
+    let unchanged = UpdateVolumeRequest { spec, ..Default::default() };
     if args.skip_failing {
-        client.skip_failing_holders(&name).await?;
+        let request = UpdateVolumeRequest { skip_failing: true, ..unchanged.clone() };
+        client.call(api::volumes::UPDATE_VOLUME, request).await?;
     }
     if let Some(holder) = args.leave_stopped {
-        client.leave_stopped(&name, holder).await?;
+        let request = UpdateVolumeRequest { leave_stopped: holder, ..unchanged };
+        client.call(api::volumes::UPDATE_VOLUME, request).await?;
     }
 
     out::line(&args.reference)?;

@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use coffer_core::webhook::CA_BYTES_MAX;
-use coffer_proto::v1::SetWebhookRequest;
+use coffer_proto::api;
+use coffer_proto::v1::{SetWebhookRequest, WebhookRequest};
 use serde_json::json;
 use zeroize::Zeroizing;
 
@@ -20,11 +21,11 @@ pub(super) async fn run(host: &Host, command: WebhookCommand) -> Result<(), Fail
         WebhookCommand::Set(args) => set(host, args).await,
         WebhookCommand::Inspect { format } => inspect(host, format.as_deref()).await,
         WebhookCommand::Test => {
-            Client::connect(host).await?.test_webhook().await?;
+            Client::connect(host).await?.call(api::webhook::TEST, WebhookRequest {}).await?;
             Ok(out::line("The receiver accepted the test message.")?)
         }
         WebhookCommand::Rm => {
-            Client::connect(host).await?.remove_webhook().await?;
+            Client::connect(host).await?.call(api::webhook::REMOVE, WebhookRequest {}).await?;
             Ok(out::line("The cluster now has no webhook.")?)
         }
     }
@@ -44,7 +45,7 @@ async fn set(host: &Host, args: SetWebhookArgs) -> Result<(), Failure> {
     };
 
     let client = Client::connect(host).await?;
-    let response = client.set_webhook(SetWebhookRequest { url, key, ca }).await?;
+    let response = client.call(api::webhook::SET, SetWebhookRequest { url, key, ca }).await?;
     out::line("The webhook is set. To try it, run: coffer webhook test")?;
 
     if let Some(key) = response.generated_key.map(Zeroizing::new) {
@@ -73,7 +74,8 @@ fn trimmed(bytes: &[u8]) -> String {
 
 async fn inspect(host: &Host, format: Option<&str>) -> Result<(), Failure> {
     let format = InspectFormat::parse(format)?;
-    let webhook = Client::connect(host).await?.webhook().await?;
+    let client = Client::connect(host).await?;
+    let webhook = client.call(api::webhook::INSPECT, WebhookRequest {}).await?;
     let object = json!({
         "Origin": webhook.origin,
         "PrivateCA": webhook.has_ca,

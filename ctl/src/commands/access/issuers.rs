@@ -8,9 +8,11 @@ use coffer_core::limits::ISSUER_RESPONSE_BYTES_MAX;
 use coffer_core::time::format_duration;
 use coffer_pki::jwt::KeySet;
 use coffer_pki::url::HttpsUrl;
+use coffer_proto::api;
+use coffer_proto::v1::{ListIssuersRequest, ListedIssuer, RemoveIssuerRequest, SetIssuerRequest};
 
 use crate::args::trust::{AddIssuerArgs, IssuerCommand};
-use crate::client::{Client, Labels, ListedIssuer};
+use crate::client::{Client, Labels};
 use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -43,21 +45,27 @@ pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failu
         IssuerCommand::Add(args) => add(host, *args).await,
         IssuerCommand::Ls(args) => {
             let format = Format::parse(args.format.as_deref(), args.quiet)?;
-            let issuers = Client::connect(host).await?.issuers().await?;
+            let client = Client::connect(host).await?;
+            let issuers =
+                client.call(api::access::LIST_ISSUERS, ListIssuersRequest {}).await?.issuers;
             let rows = issuers.iter().map(row).collect::<Result<_, _>>()?;
             Listing { columns: COLUMNS, rows }.print(&format)
         }
         IssuerCommand::Rm { force, names } => {
             let client = Client::connect(host).await?;
-            for_each::run_and_print(&names, async |name| client.remove_issuer(name, force).await)
-                .await
+            for_each::run_and_print(&names, async |name| {
+                let request = RemoveIssuerRequest { name: name.to_owned(), force };
+                client.call(api::access::REMOVE_ISSUER, request).await
+            })
+            .await
         }
     }
 }
 
 async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
     let issuer = parse_issuer(args)?;
-    Client::connect(host).await?.set_issuer(&issuer).await?;
+    let request = SetIssuerRequest { issuer: issuer.to_line() };
+    Client::connect(host).await?.call(api::access::SET_ISSUER, request).await?;
     let Issuer { name, kind, .. } = issuer;
     Ok(out::line(if kind == IssuerKind::Oidc {
         format!(

@@ -8,6 +8,7 @@ use std::path::Path;
 use coffer_core::access::{LineError, Names, PolicyFile};
 use coffer_core::limits::POLICY_FILE_BYTES_MAX;
 use coffer_core::time::Timestamp;
+use coffer_proto::{api, v1};
 use serde_json::{Value, json};
 
 use super::{AccessError, count, effects};
@@ -161,7 +162,8 @@ async fn apply(
 
     // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
-    if let Err(error) = client.apply_policy(&source.text, plan.index).await {
+    let request = v1::ApplyPolicyRequest { file: source.text.clone(), index: plan.index };
+    if let Err(error) = client.call(api::policy::APPLY, request).await {
         let latest = client.plan_policy(&source.text).await;
         let is_stale =
             latest.is_ok_and(|latest| latest.index != plan.index && !latest.changes.is_empty());

@@ -5,6 +5,9 @@ use std::io::{self, IsTerminal as _};
 
 use coffer_core::access::{Issuer, IssuerKind, JwtLogin, Kind, Names, Verb};
 use coffer_core::words::quoted;
+use coffer_proto::api;
+use coffer_proto::v1::add_login_request::Method as NewLoginMethod;
+use coffer_proto::v1::{AccessToken, AddLoginRequest, AddLoginResponse, ListIssuersRequest};
 use zeroize::Zeroizing;
 
 use super::{confirm_all_names, display, issuers, match_summary};
@@ -12,10 +15,7 @@ use crate::args::ListArgs;
 use crate::args::trust::{
     AccessTokenCommand, CreateAccessTokenArgs, ProgramArgs, TrustArgs, TrustCommand,
 };
-use crate::client::{
-    self, AccessToken, AddedLogin, Client, IdentityChange, Labels, NewLogin, NewLoginMethod,
-    Subject,
-};
+use crate::client::{self, Client, IdentityChange, Labels, Subject};
 use crate::commands::exposure;
 use crate::commands::if_missing::{Existing, is_same_set};
 use crate::commands::login::{JWT_VARIABLE, POD_DIR};
@@ -63,7 +63,7 @@ async fn add(
     args: &ProgramArgs,
     until: i64,
     method: NewLoginMethod,
-) -> Result<(AddedLogin, String), Failure> {
+) -> Result<(AddLoginResponse, String), Failure> {
     let ProgramArgs { role, names, addr, yes, name } = args;
     let binding =
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, until));
@@ -76,13 +76,17 @@ async fn add(
 
     let client = Client::connect(host).await?;
     let addr = addr.clone().unwrap_or_default();
-    let login =
-        NewLogin { name: name.to_string(), binding: binding.clone(), addr, method: Some(method) };
+    let login = AddLoginRequest {
+        name: name.to_string(),
+        binding: binding.clone(),
+        addr,
+        method: Some(method),
+    };
     let existing =
         client.subjects().await?.into_iter().find(|subject| subject.name == name.as_str());
     let shared_note = existing.as_ref().map(shared_rights);
 
-    let added = client.add_login(login).await?;
+    let added = client.call(api::access::ADD_LOGIN, login).await?;
     let Some(binding) = binding else {
         let advice = || format!("To grant {name} a role: coffer access grant {name} ROLE NAMES");
         return Ok((added, shared_note.unwrap_or_else(advice)));
@@ -125,7 +129,8 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         .filter(|pattern| !pattern.ends_with('*'))
         .unwrap_or("NAME");
 
-    let listed = Client::connect(host).await?.issuers().await?;
+    let client = Client::connect(host).await?;
+    let listed = client.call(api::access::LIST_ISSUERS, ListIssuersRequest {}).await?.issuers;
     let mut issuers = listed
         .iter()
         .filter_map(|listed| Some((Issuer::parse(&listed.issuer).ok()?, listed.has_static_keys)));
@@ -156,13 +161,13 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
 
 /// Returns instructions for configuring a CI job or pod to log in with this kind of issuer.
 fn job_instructions(
-    added: &AddedLogin,
+    added: &AddLoginResponse,
     kind: IssuerKind,
     jwt: &JwtLogin,
     name: &str,
     command: &str,
 ) -> String {
-    let AddedLogin { line, audience, .. } = added;
+    let AddLoginResponse { line, audience, .. } = added;
     let login = format!("coffer login {line} --as {name}");
     let environment = jwt.claim("environment").map(|name| format!("environment: {name}\n    "));
     let environment = environment.unwrap_or_default();
@@ -311,15 +316,13 @@ async fn remove_tokens(host: &Host, ids: &[String], keep_acme_keys: bool) -> Res
             continue;
         };
 
-        let remove_token = id.clone();
-        client
-            .update_identity(IdentityChange {
-                name: name.clone(),
-                remove_token,
-                keep_acme_keys,
-                ..IdentityChange::default()
-            })
-            .await?;
+        let change = IdentityChange {
+            name: name.clone(),
+            remove_token: id.clone(),
+            keep_acme_keys,
+            ..IdentityChange::default()
+        };
+        client.call(api::access::UPDATE_IDENTITY, change).await?;
         out::progress(id)?;
         exposure::summarize(&client, &format!("token:{id}")).await?;
     }

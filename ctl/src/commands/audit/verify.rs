@@ -1,5 +1,6 @@
 //! `coffer audit verify` and `coffer audit checkpoint`.
 
+use coffer_proto::{api, v1};
 use serde_json::json;
 
 use crate::args::JsonArgs;
@@ -7,6 +8,7 @@ use crate::client::Client;
 use crate::client::audit::VerifiedLog;
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::limits::VERIFY_DEADLINE;
 use crate::lines::LineFormat;
 use crate::{human, out};
 
@@ -24,7 +26,9 @@ pub(super) async fn verify(
         return Err(Failure::new("--since is empty; pass the output of 'coffer audit checkpoint'"));
     }
 
-    let response = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
+    let client = Client::connect(host).await?;
+    let request = v1::VerifyAuditRequest { opens, checkpoints };
+    let response = client.call_within(VERIFY_DEADLINE, api::audit::VERIFY, request).await?;
     if response.logs.is_empty() && response.problems.is_empty() {
         return Err(Failure::new("cofferd returned no result, so nothing was verified"));
     }
@@ -77,7 +81,8 @@ fn format_summary(log: &VerifiedLog) -> String {
 }
 
 pub(super) async fn checkpoint(host: &Host, format: JsonArgs) -> Result<(), Failure> {
-    let response = Client::connect(host).await?.checkpoint_audit().await?;
+    let client = Client::connect(host).await?;
+    let response = client.call(api::audit::CHECKPOINT, v1::CheckpointRequest {}).await?;
     if format.is_json() {
         out::line(json!({ "Checkpoints": response.lines, "Problems": response.problems }))?;
     } else {

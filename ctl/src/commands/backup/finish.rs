@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
+use coffer_proto::api;
 use coffer_proto::v1::{DormantNode, FinishRestoreRequest};
 
 use crate::client::Client;
@@ -12,7 +13,8 @@ use crate::out;
 
 /// Lists the dormant nodes, and the warnings that `coffer status` shows until they are dealt with.
 pub(super) async fn print_remaining_steps(client: &Client) -> Result<(), Failure> {
-    let nodes = client.finish_restore(FinishRestoreRequest::default()).await?.dormant_nodes;
+    let request = FinishRestoreRequest::default();
+    let nodes = client.call(api::backup::FINISH_RESTORE, request).await?.dormant_nodes;
     if !nodes.is_empty() {
         out::progress("")?;
         print_nodes(&nodes)?;
@@ -57,7 +59,7 @@ fn ask(host: &Host, question: &str, yes: bool) -> Result<(), Failure> {
 pub(super) async fn confirm(host: &Host, yes: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let request = FinishRestoreRequest::default();
-    let mut nodes = client.finish_restore(request).await?.dormant_nodes;
+    let mut nodes = client.call(api::backup::FINISH_RESTORE, request).await?.dormant_nodes;
     nodes.retain(|node| !node.was_manager);
     if nodes.is_empty() {
         return Ok(out::line("No worker is waiting to return.")?);
@@ -65,7 +67,8 @@ pub(super) async fn confirm(host: &Host, yes: bool) -> Result<(), Failure> {
     print_nodes(&nodes)?;
     out::progress("To keep one out, run: coffer node rm NODE")?;
     ask(host, "Let these workers return, with their labels and volumes?", yes)?;
-    client.finish_restore(FinishRestoreRequest { confirm_nodes: true, ..request }).await?;
+    let request = FinishRestoreRequest { confirm_nodes: true, ..request };
+    client.call(api::backup::FINISH_RESTORE, request).await?;
     let tokens = client.join_tokens().await?;
     Ok(out::line(format_args!(
         "\nRun this on each worker. Do not leave first, which would remove its files:\n\n    coffer cluster join --token {} {}\n",
@@ -76,7 +79,7 @@ pub(super) async fn confirm(host: &Host, yes: bool) -> Result<(), Failure> {
 pub(super) async fn accept(host: &Host, yes: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let request = FinishRestoreRequest::default();
-    let pending = client.finish_restore(request).await?;
+    let pending = client.call(api::backup::FINISH_RESTORE, request).await?;
     for file in &pending.newer_files {
         let effect = if file.contains("/* ") {
             "stays until its holders stop"
@@ -89,6 +92,7 @@ pub(super) async fn accept(host: &Host, yes: bool) -> Result<(), Failure> {
         out::progress("Some workers have not returned. Their newer files will be replaced too.")?;
     }
     ask(host, "Discard the newer values for good?", yes)?;
-    client.finish_restore(FinishRestoreRequest { accept_versions: true, ..request }).await?;
+    let request = FinishRestoreRequest { accept_versions: true, ..request };
+    client.call(api::backup::FINISH_RESTORE, request).await?;
     Ok(out::line("The nodes now switch to the backup's versions.")?)
 }

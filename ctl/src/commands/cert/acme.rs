@@ -2,7 +2,8 @@
 
 use coffer_core::acme::KeySpec;
 use coffer_core::time::Timestamp;
-use coffer_proto::v1::{AcmeKey, CreateAcmeKeyRequest};
+use coffer_proto::api;
+use coffer_proto::v1::{AcmeKey, CreateAcmeKeyRequest, RemoveAcmeKeyRequest, ResumeAcmeKeyRequest};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -60,10 +61,20 @@ pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure
             Listing { columns: COLUMNS, rows }.print(&format)
         }
         AcmeCommand::Resume { ids } => {
-            for_each::run_and_print(&ids, async |id| client.resume_acme_key(id).await).await
+            for_each::run_and_print(&ids, async |id| {
+                client
+                    .call(api::acme_keys::RESUME, ResumeAcmeKeyRequest { id: id.to_owned() })
+                    .await
+            })
+            .await
         }
         AcmeCommand::Rm { ids } => {
-            for_each::run_and_print(&ids, async |id| client.remove_acme_key(id).await).await
+            for_each::run_and_print(&ids, async |id| {
+                client
+                    .call(api::acme_keys::REMOVE, RemoveAcmeKeyRequest { id: id.to_owned() })
+                    .await
+            })
+            .await
         }
     }
 }

@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use coffer_core::secret::Class;
 use coffer_pki::workload::CHAIN_BYTES_MAX;
-use coffer_proto::v1::{CaCert, CertAuthorityStatus, CertRotation, CertRotationPhase as Phase};
+use coffer_proto::api;
+use coffer_proto::v1::{
+    CaCert, CertAuthorityStatus, CertRotation, CertRotationPhase as Phase,
+    RotateCertAuthorityRequest,
+};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -86,7 +90,8 @@ async fn rotate(host: &Host, client: &Client, args: &RotateAuthorityArgs) -> Res
         confirm::ask(host, "Continue?")?;
     }
 
-    let status = client.rotate_cert_authority(step).await?;
+    let request = RotateCertAuthorityRequest { step: step.into() };
+    let status = client.call(api::cert_authority::ROTATE, request).await?;
     Ok(match step {
         CertRotation::Signer => out::progress("Replaced the signing CA. The root is unchanged."),
         CertRotation::Abort => out::progress("Aborted the rotation. The root is unchanged."),

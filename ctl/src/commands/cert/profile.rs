@@ -2,7 +2,8 @@
 
 use coffer_core::time::format_duration;
 use coffer_core::workload::limits::{MAX_TTL_DEFAULT_SECS, PER_HOUR_DEFAULT, TTL_DEFAULT_SECS};
-use coffer_proto::v1::CertProfile;
+use coffer_proto::api;
+use coffer_proto::v1::{CertProfile, PutCertProfileRequest, RemoveCertProfileRequest};
 use serde::Serialize;
 
 use super::plain_row;
@@ -80,7 +81,12 @@ pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Fail
             let profile = CertProfile { name: name.clone(), dns, ip, ..CertProfile::default() };
             let profile = with_settings(profile, settings);
 
-            let create = async || Ok(client.put_cert_profile(profile.clone(), None).await?);
+            let create = async || {
+                let request =
+                    PutCertProfileRequest { profile: Some(profile.clone()), expected: None };
+                client.call(api::cert_profiles::PUT, request).await?;
+                Ok(())
+            };
             if_missing
                 .ensure(
                     format!("profile {name}"),
@@ -100,8 +106,11 @@ pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Fail
             inspect(&client, format.as_deref(), &names).await
         }
         ProfileCommand::Rm { names } => {
-            for_each::run_and_print(&names, async |name| client.remove_cert_profile(name).await)
-                .await
+            for_each::run_and_print(&names, async |name| {
+                let request = RemoveCertProfileRequest { name: name.to_owned() };
+                client.call(api::cert_profiles::REMOVE, request).await
+            })
+            .await
         }
     }
 }
@@ -131,7 +140,8 @@ async fn update(client: &Client, args: UpdateProfileArgs) -> Result<(), Failure>
     profile.dns = edit_entries(profile.dns, &args.dns_rm, args.dns_add)?;
     profile.ip = edit_entries(profile.ip, &args.ip_rm, args.ip_add)?;
     let expected = Some(profile.version);
-    client.put_cert_profile(with_settings(profile, args.settings), expected).await?;
+    let profile = Some(with_settings(profile, args.settings));
+    client.call(api::cert_profiles::PUT, PutCertProfileRequest { profile, expected }).await?;
     Ok(out::progress(args.name)?)
 }
 

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
+use coffer_proto::api;
 use coffer_proto::v1::{Cert, ListCertsRequest, RevokeCertRequest};
 use serde::Serialize;
 
@@ -115,14 +116,13 @@ pub(super) async fn revoke(
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
     for_each::run_and_print(serials, async |serial| {
-        client
-            .revoke_certs(RevokeCertRequest {
-                serial: serial.to_owned(),
-                reason: reason.to_owned(),
-                is_unlisted,
-                holder: String::new(),
-            })
-            .await
+        let request = RevokeCertRequest {
+            serial: serial.to_owned(),
+            reason: reason.to_owned(),
+            is_unlisted,
+            holder: String::new(),
+        };
+        client.call(api::certs::REVOKE, request).await
     })
     .await
 }
@@ -141,7 +141,7 @@ pub(super) async fn revoke_holder(
     }
     let request =
         RevokeCertRequest { reason, holder: holder.to_owned(), ..RevokeCertRequest::default() };
-    Client::connect(host).await?.revoke_certs(request).await?;
+    Client::connect(host).await?.call(api::certs::REVOKE, request).await?;
     Ok(out::progress(format_args!("Revoked the certificates of {holder}."))?)
 }
 

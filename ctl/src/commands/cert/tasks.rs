@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coffer_core::service::CertificateGrant;
-use coffer_proto::v1::{Task, TaskCert, TaskCertsResponse};
+use coffer_proto::api;
+use coffer_proto::v1::{RenewCertsRequest, Task, TaskCert, TaskCertsResponse};
 use tokio::time::{Instant, sleep};
 
 use super::{format_relative_time, plain_row, timestamp};
@@ -71,8 +72,9 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
 
 pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
+    let request = RenewCertsRequest { service: service.to_owned() };
     if detach {
-        client.renew_certs(service).await?;
+        client.call(api::certs::RENEW, request).await?;
         return Ok(out::progress(service)?);
     }
 
@@ -85,7 +87,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     };
 
     let before = client.task_certs(service).await?.certs;
-    client.renew_certs(service).await?;
+    client.call(api::certs::RENEW, request).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
 
     let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();

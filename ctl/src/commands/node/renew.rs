@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use coffer_proto::v1::{Node, NodeState};
+use coffer_proto::api;
+use coffer_proto::v1::{Node, NodeState, RenewNodeRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::client::{CallError, Client};
@@ -34,7 +35,7 @@ pub(crate) async fn renew(host: &Host, detach: bool, references: &[String]) -> R
     let mut errors = Vec::new();
     for reference in references {
         let id = client.inspect_node(reference).await?.id;
-        client.renew_node(&id).await?;
+        client.call(api::nodes::RENEW, RenewNodeRequest { reference: id.clone() }).await?;
         out::progress(format_args!("Asked node {reference} to renew its certificate."))?;
         if detach {
             continue;

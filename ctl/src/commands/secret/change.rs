@@ -7,6 +7,7 @@ use std::num::{NonZeroU8, NonZeroU32};
 use std::time::Duration;
 
 use coffer_core::secret::Class;
+use coffer_proto::{api, v1};
 
 use super::wait::{self, Goal};
 use super::{SecretError, confirm, expiry, schedule};
@@ -184,9 +185,10 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
     }
 
     if args.rotate_off {
-        client.unschedule_secret(&reference).await?;
+        let request = v1::ScheduledSecretRequest { reference: reference.clone(), force: false };
+        client.call(api::secrets::UNSCHEDULE, request).await?;
     } else if !args.schedule.is_empty() {
-        client.schedule_secret(schedule::request(&reference, &args.schedule)).await?;
+        client.call(api::secrets::SCHEDULE, schedule::request(&reference, &args.schedule)).await?;
     }
 
     Ok(out::line(reference)?)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 use coffer_core::secret::rotation::Schedule;
 use coffer_core::words::quoted;
+use coffer_proto::api;
 use coffer_proto::v1::{self, RotationStatus};
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +41,11 @@ pub(super) async fn cancel(host: &Host, class: Class, names: &[String]) -> Resul
         return Err(SecretError::ScheduledConfig.into());
     }
     let client = Client::connect(host).await?;
-    for_each::run_and_print(names, async |name| client.cancel_round(name).await).await
+    for_each::run_and_print(names, async |name| {
+        let request = v1::ScheduledSecretRequest { reference: name.to_owned(), force: false };
+        client.call(api::secrets::CANCEL_ROUND, request).await
+    })
+    .await
 }
 
 /// Handles `--generate` if a named secret has a schedule, and returns whether one does. Storing a
@@ -56,7 +61,9 @@ pub(super) async fn start_if_scheduled(
             return Err(RoundError::Conflict(name.clone(), flag).into());
         }
 
-        client.start_round(&secret.id, args.force).await?;
+        let request =
+            v1::ScheduledSecretRequest { reference: secret.id.clone(), force: args.force };
+        client.call(api::secrets::START_ROUND, request).await?;
         let at_risk = holders::lagging_lines(&secret.lagging);
         if args.force && !at_risk.is_empty() {
             out::error_line(format_args!(

@@ -6,6 +6,7 @@ use coffer_core::secret::fields::{self, FieldName};
 use coffer_core::secret::rotation::{PASSWORD_FIELD, RoundStep, Schedule, USERNAME_FIELD, Users};
 use coffer_core::time::format_duration;
 use coffer_core::words::quoted;
+use coffer_proto::api;
 use coffer_proto::v1::{self, RotationStatus};
 use serde_json::{Value, json};
 
@@ -67,8 +68,8 @@ impl NewSchedule {
             "The secret was created, but its schedule was not. To set it, pass the --rotate flags to: coffer secret update {}",
             quoted(&self.request.reference)
         );
-        let result = client.schedule_secret(self.request).await;
-        result.map_err(|error| Failure::from(error).with_note(note))
+        let result = client.call(api::secrets::SCHEDULE, self.request).await;
+        result.map(drop).map_err(|error| Failure::from(error).with_note(note))
     }
 }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use coffer_console::wording::access::transfer_effects;
 use coffer_core::environment::Folder;
 use coffer_core::state::Transfer;
-use coffer_proto::v1::TransferPlan;
+use coffer_proto::api;
+use coffer_proto::v1::{TransferPlan, TransferRequest};
 
 use super::batch::Batch;
 use super::{confirm, folder};
@@ -45,7 +46,11 @@ pub(crate) async fn run(
     }
 
     confirm::proceed(host, yes || !changes_access, EFFECT)?;
-    client.transfer_secret(transfer, plan.id, target.clone()).await?;
+    let method = match transfer {
+        Transfer::Move => api::secrets::RENAME,
+        Transfer::Copy => api::secrets::COPY,
+    };
+    client.call(method, TransferRequest { source: plan.id, target: target.clone() }).await?;
     Ok(out::line(target)?)
 }
 

@@ -1,10 +1,14 @@
 //! `secret ls --deleted`, `secret undelete` and `secret rm --purge`.
 
+use coffer_core::kv;
 use coffer_core::name::Folded;
 use coffer_core::secret::Class;
 use coffer_core::secret::trash::TRASH_BATCH_MAX;
 use coffer_core::words::quoted;
-use coffer_proto::v1::DeletedSecret;
+use coffer_proto::api;
+use coffer_proto::v1::{
+    DeletedSecret, KvMark, KvMarkRequest, RemoveSecretRequest, UndeleteSecretsRequest,
+};
 
 use crate::args::ListArgs;
 use crate::client::Client;
@@ -74,7 +78,8 @@ pub(super) async fn explain_recovery(host: &Host, references: &[String]) -> Opti
 pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     for_each::run_and_print(references, async |reference| {
-        if client.purge_secret(reference).await?.has_deleted {
+        let request = RemoveSecretRequest { reference: reference.to_owned() };
+if client.call(api::secrets::PURGE, request).await?.has_deleted {
             out::error_line(format_args!(
                 "Earlier secrets named {reference} can still be undeleted. Repeat the command to destroy them too."
             ));
@@ -99,7 +104,10 @@ pub(crate) async fn undelete(
                     "secret '{reference}' has no version {number}; see: coffer secret versions '{reference}'"
                 )));
             }
-            client.undelete_version(&secret.spec().name, number).await?;
+            let path = kv::path_of(&secret.spec().name);
+            let request =
+                KvMarkRequest { path, mark: KvMark::Undelete.into(), versions: vec![number] };
+            client.call(api::kv::MARK, request).await?;
             out::line(reference)?;
         }
         return Ok(());
@@ -115,7 +123,8 @@ pub(crate) async fn undelete(
     }
 
     for_each::run_and_print(references, async |reference| {
-        client.undelete_secrets(vec![reference.to_owned()]).await
+        let references = vec![reference.to_owned()];
+        client.call(api::secrets::UNDELETE, UndeleteSecretsRequest { references }).await
     })
     .await
 }
@@ -133,7 +142,8 @@ async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
     let (conflicting, restorable): (Vec<_>, Vec<_>) =
         by_name.filter_map(<[_]>::last).partition(|secret| secret.is_name_taken);
     for batch in restorable.chunks(TRASH_BATCH_MAX) {
-        client.undelete_secrets(batch.iter().map(|secret| secret.id.clone()).collect()).await?;
+        let references = batch.iter().map(|secret| secret.id.clone()).collect();
+        client.call(api::secrets::UNDELETE, UndeleteSecretsRequest { references }).await?;
         batch.iter().try_for_each(|secret| out::progress(&secret.name))?;
     }
 
