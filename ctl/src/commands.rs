@@ -47,8 +47,8 @@ use coffer_core::secret::Class;
 use coffer_core::state::Transfer;
 
 use crate::args::{
-    BackupCommand, ClusterCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand,
-    SecretCommand, ServiceCommand, VolumeCommand,
+    BackupCommand, ClusterCommand, Command, JoinTokenArgs, LoginCommand, SecretCommand,
+    ServiceCommand, VolumeCommand,
 };
 use crate::commands::tasks::TaskScope;
 use crate::dialect::Dialect;
@@ -86,7 +86,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Config(command) => secret::run(&host()?, Class::Config, command).await,
         Command::Cert(command) => Box::pin(cert::run(&host()?, command)).await,
         Command::Import(command) => Box::pin(import::run(selection, command)).await,
-        Command::Node(command) => node_command(&host()?, command).await,
+        Command::Node(command) => node::run(&host()?, command).await,
         Command::Status { controllers, verbose, format } => {
             status::show(&host()?, format.as_deref(), controllers, verbose).await
         }
@@ -175,36 +175,6 @@ async fn cluster_command(
         ClusterCommand::Unlock => lock::unlock(host).await,
         ClusterCommand::Ca(args) => ca::run(host, args).await,
         ClusterCommand::RotateKeys { detach } => keys::rotate(host, detach).await,
-    }
-}
-
-async fn node_command(host: &Host, command: NodeCommand) -> Result<(), Failure> {
-    match command {
-        NodeCommand::Ls { list, filter, read: consistency } => {
-            node::list(&host.with_consistency(consistency), &list, &filter).await
-        }
-        NodeCommand::Ps { list, read: consistency, references } => {
-            tasks::list(&host.with_consistency(consistency), &list, TaskScope::Nodes(&references))
-                .await
-        }
-        NodeCommand::Inspect { pretty, format, read: consistency, references } => {
-            node::inspect(
-                &host.with_consistency(consistency),
-                pretty,
-                format.as_deref(),
-                &references,
-            )
-            .await
-        }
-        NodeCommand::Promote { references } => node::promote(host, &references).await,
-        NodeCommand::Demote { references } => node::demote(host, &references).await,
-        NodeCommand::Update(args) => node::update(host, args).await,
-        NodeCommand::Confirm { references } => node::confirm(host, &references).await,
-        NodeCommand::Renew { detach, references } => {
-            node::renew::renew(host, detach, &references).await
-        }
-        NodeCommand::Reenroll(args) => node::reenroll(host, args).await,
-        NodeCommand::Rm { force, references } => node::remove(host, force, &references).await,
     }
 }
 

@@ -1,7 +1,7 @@
 //! `coffer node`: lists and manages the cluster's nodes.
 
 mod pretty;
-pub(crate) mod renew;
+mod renew;
 
 use coffer_proto::api;
 use coffer_proto::v1::{
@@ -11,8 +11,9 @@ use coffer_proto::v1::{
 use coffer_service_spec::objects;
 use serde_json::Value;
 
-use crate::args::{FilterArgs, ListArgs, ReenrollArgs, UpdateNodeArgs};
+use crate::args::{FilterArgs, ListArgs, NodeCommand, ReenrollArgs, UpdateNodeArgs};
 use crate::client::{Client, Labels};
+use crate::commands::tasks::{self, TaskScope};
 use crate::commands::{for_each, role_progress};
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
@@ -36,7 +37,30 @@ const COLUMNS: &[Column] = &[
 const FILTERS: &[&str] = &["id", "label", "name", "node.label", "role"];
 
 /// Lists the nodes.
-pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> Result<(), Failure> {
+pub(crate) async fn run(host: &Host, command: NodeCommand) -> Result<(), Failure> {
+    match command {
+        NodeCommand::Ls { list: args, filter, read: consistency } => {
+            list(&host.with_consistency(consistency), &args, &filter).await
+        }
+        NodeCommand::Ps { list, read: consistency, references } => {
+            tasks::list(&host.with_consistency(consistency), &list, TaskScope::Nodes(&references))
+                .await
+        }
+        NodeCommand::Inspect { pretty, format, read: consistency, references } => {
+            inspect(&host.with_consistency(consistency), pretty, format.as_deref(), &references)
+                .await
+        }
+        NodeCommand::Promote { references } => promote(host, &references).await,
+        NodeCommand::Demote { references } => demote(host, &references).await,
+        NodeCommand::Update(args) => update(host, args).await,
+        NodeCommand::Confirm { references } => confirm(host, &references).await,
+        NodeCommand::Renew { detach, references } => renew::renew(host, detach, &references).await,
+        NodeCommand::Reenroll(args) => reenroll(host, args).await,
+        NodeCommand::Rm { force, references } => remove(host, force, &references).await,
+    }
+}
+
+async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let filters = parse_filters(&filter.filters, FILTERS)?;
     let ListNodesResponse { mut nodes, self_id, .. } = Client::connect(host).await?.nodes().await?;
@@ -95,7 +119,7 @@ pub(crate) enum NodeError {
 }
 
 /// Shows nodes in detail.
-pub(crate) async fn inspect(
+async fn inspect(
     host: &Host,
     is_pretty: bool,
     format: Option<&str>,
@@ -128,12 +152,12 @@ fn document(node: &Node) -> Value {
 }
 
 /// Promotes workers to managers, stopping at the first failure.
-pub(crate) async fn promote(host: &Host, references: &[String]) -> Result<(), Failure> {
+async fn promote(host: &Host, references: &[String]) -> Result<(), Failure> {
     change_role(host, references, NodeRole::Manager).await
 }
 
 /// Demotes managers to workers, stopping at the first failure.
-pub(crate) async fn demote(host: &Host, references: &[String]) -> Result<(), Failure> {
+async fn demote(host: &Host, references: &[String]) -> Result<(), Failure> {
     change_role(host, references, NodeRole::Worker).await
 }
 
@@ -157,7 +181,7 @@ async fn change_role(host: &Host, references: &[String], role: NodeRole) -> Resu
 }
 
 /// Updates a node, and prints the name or ID that the user passed.
-pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Failure> {
+async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Failure> {
     let UpdateNodeArgs { label_rm, reference, force, .. } = args;
     let mut change = UpdateNodeRequest { label_rm, force, ..UpdateNodeRequest::default() };
 
@@ -183,7 +207,7 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
 }
 
 /// Confirms and prints each node's hostname and engine labels, stopping at the first failure.
-pub(crate) async fn confirm(host: &Host, references: &[String]) -> Result<(), Failure> {
+async fn confirm(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     for reference in references {
         let node = client.inspect_node(reference).await?;
@@ -202,7 +226,7 @@ pub(crate) async fn confirm(host: &Host, references: &[String]) -> Result<(), Fa
 }
 
 /// Allows a node to rejoin, and prints instructions.
-pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Failure> {
+async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Failure> {
     let ReenrollArgs { ttl, quiet, reference } = args;
     let ReenrollNodeResponse { node_id: id, token, advertise_addr: address, .. } =
         Client::connect(host).await?.reenroll_node(&reference, ttl).await?;
@@ -224,7 +248,7 @@ pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Fail
 }
 
 /// Removes the nodes, reporting any errors at the end.
-pub(crate) async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
+async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut errors = Vec::new();
     for reference in references {
