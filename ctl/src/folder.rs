@@ -43,6 +43,7 @@ pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>,
     if reported_bytes > limit {
         return Err(too_large(reported_bytes));
     }
+
     let mut values = Vec::with_capacity(files.len());
     let mut read_bytes = 0_u64;
     for (name, _) in files {

@@ -40,12 +40,15 @@ pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
         ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
     let system_bundle = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
     let path = explicit_path.or_else(system_bundle).ok_or(TlsError::NoSystemRoots)?;
+
     let file = path.display().to_string();
     let to_error =
         |error: io::Error| TlsError::Read { file: file.clone(), reason: os_error(&error) };
     let roots = load_roots(&fs::read(&path).map_err(to_error)?).ok_or(TlsError::Empty(file))?;
+
     let min_version = env::var("COFFER_MIN_TLS").ok().map(|text| TlsVersion::parse(&text));
     let min_version = min_version.transpose().or(Err(TlsError::Version))?.unwrap_or_default();
+
     let mut client = ClientConfig::builder_with_provider(coffer_ciphers::provider())
         .with_protocol_versions(coffer_ciphers::versions(min_version == TlsVersion::V12))
         .map_err(|error| TlsError::Rustls(error.to_string()))?

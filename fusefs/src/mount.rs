@@ -229,11 +229,13 @@ pub(crate) fn fake_device(capabilities: u64) -> io::Result<(OwnedFd, OwnedFd)> {
         init_request.extend_from_slice(&field.to_ne_bytes());
     }
     init_request.resize(HEADER_BYTES, 0);
+
     let max_readahead = 128 << 10;
     for field in [VERSION[0], VERSION[1], max_readahead, low, high] {
         init_request.extend_from_slice(&u32::to_ne_bytes(field));
     }
     init_request.resize(HEADER_BYTES + INIT_BYTES, 0);
+
     rustix::io::write(&kernel, &init_request)?;
     Ok((device, kernel))
 }

@@ -124,12 +124,14 @@ impl RamFiles {
             self.remove(next).ok();
             return Err(error);
         }
+
         let previous = std::mem::replace(&mut revisions.current, next);
         revisions.files = files.to_vec();
         revisions.replaced.push_back((previous, Instant::now()));
         let bytes = files.iter().map(|file| round_up_to_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
         drop(revisions);
+
         self.remove_replaced(REPLACED_RETENTION);
         self.link(files)
     }

@@ -85,12 +85,14 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
     if !rest.is_empty() || info.version.0 != 0 || signature.unused_bits != 0 {
         return Err(CsrError::Malformed);
     }
+
     let key = PublicKey::from_der(info.subject_pki.raw).map_err(CsrError::Key)?;
     let scheme = SignatureScheme::from_identifier(&request.signature_algorithm)
         .ok_or(CsrError::Algorithm)?;
     if !scheme.is_canonical(der, info.raw, &signature.data) {
         return Err(CsrError::Malformed);
     }
+
     // Verifying the signature also rejects keys that are not on the curve.
     let is_signed = AuthorityKey::from(key).has_signed(scheme, info.raw, &signature.data);
     if is_signed { Ok(key) } else { Err(CsrError::Signature) }

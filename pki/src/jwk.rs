@@ -42,6 +42,7 @@ impl Jwk {
             Padding::Ignored => decode_url(text(name)?.trim_end_matches('=')),
         };
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
+
         let key = match (text("kty")?, text("crv")) {
             ("RSA", _) => Self::Rsa { n: number("n")?, e: number("e")? },
             ("EC", Some("P-256")) => {

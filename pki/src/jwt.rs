@@ -247,10 +247,12 @@ impl<'a> Claims<'a> {
         let expires_at = time("exp")?.ok_or(JwtError::Times)?;
         let issued_at = time("iat")?;
         let not_before = time("nbf")?;
+
         let expired_secs = now_secs.saturating_sub(expires_at);
         if expired_secs >= LEEWAY_SECS {
             return Err(JwtError::Expired { secs: expired_secs });
         }
+
         let early_secs = issued_at.max(not_before).unwrap_or(0).saturating_sub(now_secs);
         if early_secs > LEEWAY_SECS {
             return Err(JwtError::Early { secs: early_secs });

@@ -134,6 +134,7 @@ pub(crate) fn params(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.key_identifier_method = KeyIdMethod::PreSpecified(public_key.identifier());
     params.use_authority_key_identifier_extension = true;
+
     let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
     profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);
     Ok(params)

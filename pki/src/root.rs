@@ -73,6 +73,7 @@ fn issue_named(
     let not_before_secs = profile::root_start_secs(plan.now_secs);
     let not_after_secs = plan.now_secs.saturating_add(LIFETIME_SECS);
     profile::set_serial_and_validity(&mut params, plan.serial, not_before_secs, not_after_secs);
+
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.key_identifier_method = KeyIdMethod::PreSpecified(hash_prefix(20).to_vec());

@@ -81,6 +81,7 @@ fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     if kind != b"ssh-rsa" && algorithm != kind {
         return None;
     }
+
     match (kind, token) {
         (b"ssh-ed25519", []) => {
             let ([point], []) = parse_fields(key)? else { return None };

@@ -120,6 +120,7 @@ async fn publish_heartbeats(
     let mut client = MonitorClient::new(channel);
     let response = timeout(FAILOVER_AFTER, client.heartbeats(MonitorRequest {})).await;
     let mut heartbeats = response.map_err(|_| no_response())??.into_inner();
+
     let mut healthy_at = Instant::now();
     loop {
         let latest = match timeout(SILENCE_MAX, heartbeats.message()).await.ok().transpose()? {
@@ -129,11 +130,13 @@ async fn publish_heartbeats(
             None => Err(no_response()),
         };
         *delay = RETRY_MIN;
+
         if latest.is_ok() {
             healthy_at = Instant::now();
         } else if healthy_at.elapsed() > FAILOVER_AFTER {
             return latest.map(drop);
         }
+
         health.send_modify(|health| health.latest = Some(latest.map_err(ConsoleError::from)));
     }
 }

@@ -220,11 +220,13 @@ impl HealthArgs {
             image.options.has_no_health_check |= self.no_healthcheck;
             image.options.has_no_health_check &= self.health_cmd.is_none();
         }
+
         let no_check = Health::new(Vec::new());
         let mut health = task.health.clone().unwrap_or_else(|| no_check.clone());
         // Run the command through a shell, as Docker does.
         let test = self.health_cmd.map(|line| vec!["/bin/sh".to_owned(), "-c".to_owned(), line]);
         set_if_some(&mut health.test, test);
+
         set_if_some(&mut health.interval_ns, self.health_interval);
         set_if_some(&mut health.timeout_ns, self.health_timeout);
         set_if_some(&mut health.retries, self.health_retries);

@@ -89,6 +89,7 @@ async fn stack_services(client: &Client, stack: &str) -> Result<Vec<Service>, Fa
 async fn show_all(host: &Host, list: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
     let services = Client::connect(host).await?.list_services().await?;
+
     let mut stacks = BTreeMap::<String, u64>::new();
     for service in services {
         if let Some(stack) = service.spec.labels.as_map().get(STACK_LABEL) {
@@ -97,6 +98,7 @@ async fn show_all(host: &Host, list: &ListArgs) -> Result<(), Failure> {
     }
     let mut stacks: Vec<_> = stacks.into_iter().collect();
     stacks.sort_by(|(a, _), (b, _)| natural_order::compare(a, b));
+
     let row = |(name, services): (String, u64)| Row {
         cells: vec![name, services.to_string()],
         labels: Labels::new(),
@@ -157,6 +159,7 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
             count += 1;
             errors.extend(client.remove_service(&service.id).await.err());
         }
+
         for class in [Class::Secret, Class::Config] {
             for value in client.list_secrets(class, stack_filter(stack)).await? {
                 out::progress(format_args!("Removing {class} {}", value.spec().name))?;
@@ -164,6 +167,7 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
                 errors.extend(client.remove_secret(class, &value.id).await.err());
             }
         }
+
         if count == 0 {
             out::error_line(format_args!("Nothing found in stack: {stack}"));
         }

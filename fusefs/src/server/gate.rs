@@ -103,6 +103,7 @@ impl Gate {
         if result.is_err() || !is_pinned {
             self.release_all(pinned_node(retry));
         }
+
         // Track only one retry. A thread that gets `ESTALE` on its retry did not look the name up
         // again.
         if result == Err(FsError::Stale) && retry.is_none() {

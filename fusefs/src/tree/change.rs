@@ -89,6 +89,7 @@ impl Tree {
             subtree.older.retain(|revision| revision.digest != set.digest);
             self.drop_closed_revisions(id);
         }
+
         let mut change = Change { attributes: self.install_files(id, &files), pages: Vec::new() };
         let objects = files.values().map(|file| file.object.as_str()).collect();
         self.retire(id, &objects, &mut change);

@@ -101,6 +101,7 @@ impl KeySet {
             |key_id: Option<&str>| if id.is_some() { key_id == id } else { self.count() == 1 };
         let mut candidates = self.0.iter().filter(|(key_id, _)| matches_id(key_id.as_deref()));
         let matching_key = candidates.find(|(_, key)| key.supports(algorithm));
+
         let verified = match &matching_key.ok_or(JwtError::UnknownKey)?.1 {
             Key::Rsa { n, e } => {
                 let parameters = match algorithm {

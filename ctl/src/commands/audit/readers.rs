@@ -84,6 +84,7 @@ impl Summary {
         let objects = record.objects.iter().filter(|object| {
             is_only_object || is_requested(&object.name) || is_requested(&object.id)
         });
+
         // One call can read several versions.
         let mut versions: BTreeSet<u64> = match &record.open {
             Some(open) => [open.version].into(),
@@ -92,6 +93,7 @@ impl Summary {
         if versions.is_empty() {
             versions.insert(0);
         }
+
         for version in versions {
             self.count(record, version);
         }

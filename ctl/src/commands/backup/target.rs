@@ -49,6 +49,7 @@ impl Target {
         if path.symlink_metadata().is_ok() {
             return Err(exists_error());
         }
+
         let mut part_path = path.as_os_str().to_owned();
         part_path.push(".part");
         let part_path = PathBuf::from(part_path);

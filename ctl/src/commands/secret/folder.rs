@@ -191,6 +191,7 @@ pub(super) async fn roll_back(
         let (name, version) = target.rsplit_once('@').ok_or_else(invalid)?;
         let number =
             (version != ABSENT).then(|| version.parse()).transpose().map_err(|_| invalid())?;
+
         let secret = existing.get(&Folded::of(&format!("{prefix}{name}")));
         let current = secret.map(|secret| secret.current);
         match (number, secret) {
@@ -199,6 +200,7 @@ pub(super) async fn roll_back(
             _ => {}
         }
     }
+
     batch.mark_as_undo(force);
     if batch.is_empty() {
         return Ok(out::line("These versions are already current.")?);

@@ -62,6 +62,7 @@ fn row(version: &Version, holders: &[Holder], now: i64) -> Row {
     let mut services: Vec<_> = holders().map(|holder| holder.service.as_str()).collect();
     services.sort_unstable();
     let tasks = holders().map(|holder| holder.tasks).fold(0, u64::saturating_add);
+
     let cells = vec![
         version.number.to_string(),
         version.labels.join(","),

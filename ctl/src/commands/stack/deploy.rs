@@ -377,12 +377,14 @@ async fn upsert_service(
     let task = Arc::make_mut(&mut spec.task);
     service::grant_registry(client, task, Some(Registry(registry))).await?;
     service::grant_files(client, task, [secrets, configs]).await?;
+
     let Some(existing) = existing else {
         out::progress(format_args!("Creating service {}", spec.name))?;
         let id = client.create_service(&spec).await?;
         applied.push(AppliedChange::CreatedService { name: spec.name.to_string(), id: id.clone() });
         return Ok(id);
     };
+
     out::progress(format_args!("Updating service {} (id: {})", spec.name, existing.id))?;
     task.forced = existing.spec.task.forced;
     client.update_service(&existing, &spec).await?;

@@ -66,12 +66,14 @@ pub(super) async fn submit(
         Kind::Secret => read_secret(&cluster, &form).await?,
         Kind::Config => read_config(&cluster, &form).await?,
     };
+
     let fields = (revealed.is_object && !form.whole).then(|| fields::split(&revealed.value).ok());
     let to_entry = |(name, value): (_, Plaintext)| RevealedText::new(name, value.expose());
     let entries = match fields.flatten().filter(|fields| !fields.is_empty()) {
         Some(fields) => fields.into_iter().map(to_entry).collect(),
         None => vec![RevealedText::new(String::new(), &revealed.value)],
     };
+
     let body = RevealPage {
         target: Target { kind, name: revealed.name },
         number: revealed.number,

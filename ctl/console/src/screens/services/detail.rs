@@ -85,10 +85,12 @@ impl ServicePage {
     fn new(ServiceAndTasks { service, mut tasks }: ServiceAndTasks, now: i64) -> Self {
         let service = service.unwrap_or_default();
         let task_count = tasks.len();
+
         let has_ended = |task: &v1::Task| task.state() > TaskState::Running;
         tasks.sort_by_key(|task| (task.error.is_empty(), has_ended(task)));
         tasks.truncate(ROWS_MAX);
         tasks.sort_by_key(|task| (has_ended(task), task.slot, Reverse(task.created_at)));
+
         let to_row = |task: v1::Task| TaskRow {
             state: state(&task),
             since: Moment::new(now, task.status_at),
