@@ -99,12 +99,10 @@ async fn show_all(host: &Host, list: &ListArgs) -> Result<(), Failure> {
     let mut stacks: Vec<_> = stacks.into_iter().collect();
     stacks.sort_by(|(a, _), (b, _)| natural_order::compare(a, b));
 
-    let row = |(name, services): (String, u64)| Row {
-        cells: vec![name, services.to_string()],
-        labels: Labels::new(),
-        mark: "",
-    };
-    let rows = stacks.into_iter().map(row).collect();
+    let mut rows = Vec::new();
+    for (name, services) in stacks {
+        rows.push(Row { cells: vec![name, services.to_string()], labels: Labels::new(), mark: "" });
+    }
     Listing { columns: COLUMNS, rows }.print(&format)
 }
 

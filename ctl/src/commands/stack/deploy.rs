@@ -3,6 +3,7 @@
 //! rolled back.
 
 use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStringExt as _;
 use std::sync::Arc;
 
 use coffer_core::id::ObjectId;
@@ -177,27 +178,30 @@ struct PlannedValue {
 
 /// Reads the value of each secret or config. This is done before the cluster is changed.
 fn read_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue>, Failure> {
-    let read = |mut value: StackValue| {
-        let plaintext = match &mut value.source {
-            Source::File(path) => Some(Plaintext::read_or_prompt(class, &value.key, Some(path))?),
-            Source::Environment(variable) => {
-                let contents = std::env::var_os(&*variable).ok_or_else(|| {
-                    let key = value.key.clone();
-                    let variable = variable.clone();
-                    StackError::NotSet { class, key, variable }
-                })?;
-                let bytes = Zeroizing::new(std::os::unix::ffi::OsStringExt::into_vec(contents));
-                Some(Plaintext::from_bytes(class, variable, bytes)?)
-            }
-            Source::Content(text) => {
-                let bytes = Zeroizing::new(std::mem::take(&mut **text).into_bytes());
-                Some(Plaintext::from_bytes(class, &value.key, bytes)?)
-            }
-            Source::External => None,
-        };
-        Ok(PlannedValue { value, plaintext, existing: None })
-    };
-    values.into_iter().map(read).collect()
+    let mut planned = Vec::new();
+    for mut value in values {
+        let plaintext = read_value(class, &value.key, &mut value.source)?;
+        planned.push(PlannedValue { value, plaintext, existing: None });
+    }
+    Ok(planned)
+}
+
+fn read_value(class: Class, key: &str, source: &mut Source) -> Result<Option<Plaintext>, Failure> {
+    Ok(Some(match source {
+        Source::File(path) => Plaintext::read_or_prompt(class, key, Some(path))?,
+        Source::Environment(variable) => {
+            let Some(contents) = std::env::var_os(&*variable) else {
+                let variable = variable.clone();
+                return Err(StackError::NotSet { class, key: key.to_owned(), variable }.into());
+            };
+            Plaintext::from_bytes(class, variable, Zeroizing::new(contents.into_vec()))?
+        }
+        Source::Content(text) => {
+            let bytes = Zeroizing::new(std::mem::take(&mut **text).into_bytes());
+            Plaintext::from_bytes(class, key, bytes)?
+        }
+        Source::External => return Ok(None),
+    }))
 }
 
 /// Looks up existing objects, and rejects any that conflict with the Compose files.
@@ -255,41 +259,35 @@ async fn apply_values(
     let mut before = Vec::new();
     for PlannedValue { value, plaintext, existing } in values {
         let StackValue { name, labels, template_driver, source, .. } = value;
-        match (existing, source) {
-            (_, Source::External) => {}
-            (Some(existing), _) => {
-                if let Some(plaintext) = plaintext {
-                    let name = existing.spec().name.clone();
-                    let id = existing.id.clone();
-                    let current = undo::current_version(&existing).unwrap_or_default();
-                    rotations.push((name.clone(), plaintext));
-                    before.push(RotatedValue { name, id, before: current, added: 0 });
-                }
-                if existing.spec().labels != labels {
-                    let versioned_labels = Some((labels.clone(), existing.version_index));
-                    let change = MetadataChange {
-                        labels: versioned_labels,
-                        version_limit: None,
-                        expiry: None,
-                    };
-                    client.update_secret(class, &existing.id, change).await?;
-                    applied.push(AppliedChange::Labeled {
-                        class,
-                        before: Box::new(existing),
-                        labels,
-                    });
-                }
-            }
-            (None, _) => {
-                out::progress(format_args!("Creating {class} {name}"))?;
-                let options = CreateOptions { labels, template_driver, ..CreateOptions::default() };
-                let value = plaintext.unwrap_or_else(Plaintext::none);
-                let ids =
-                    client.create_secrets(class, vec![(name.clone(), value)], &options).await?;
-                applied.push(AppliedChange::CreatedValue { class, name, id: ids.concat() });
-            }
+        if matches!(source, Source::External) {
+            continue;
+        }
+
+        let Some(existing) = existing else {
+            out::progress(format_args!("Creating {class} {name}"))?;
+            let options = CreateOptions { labels, template_driver, ..CreateOptions::default() };
+            let value = plaintext.unwrap_or_else(Plaintext::none);
+            let ids = client.create_secrets(class, vec![(name.clone(), value)], &options).await?;
+            applied.push(AppliedChange::CreatedValue { class, name, id: ids.concat() });
+            continue;
+        };
+
+        if let Some(plaintext) = plaintext {
+            let name = existing.spec().name.clone();
+            let id = existing.id.clone();
+            let current = undo::current_version(&existing).unwrap_or_default();
+            rotations.push((name.clone(), plaintext));
+            before.push(RotatedValue { name, id, before: current, added: 0 });
+        }
+
+        if existing.spec().labels != labels {
+            let versioned = Some((labels.clone(), existing.version_index));
+            let change = MetadataChange { labels: versioned, version_limit: None, expiry: None };
+            client.update_secret(class, &existing.id, change).await?;
+            applied.push(AppliedChange::Labeled { class, before: Box::new(existing), labels });
         }
     }
+
     rotate(client, class, rotations, before, applied).await
 }
 
@@ -388,11 +386,11 @@ async fn upsert_service(
     out::progress(format_args!("Updating service {} (id: {})", spec.name, existing.id))?;
     task.forced = existing.spec.task.forced;
     client.update_service(&existing, &spec).await?;
+
     let id = existing.id.clone();
-    applied.extend(
-        (existing.spec != spec || spec.is_job())
-            .then(|| AppliedChange::UpdatedService(Box::new(existing))),
-    );
+    if existing.spec != spec || spec.is_job() {
+        applied.push(AppliedChange::UpdatedService(Box::new(existing)));
+    }
     Ok(id)
 }
 
