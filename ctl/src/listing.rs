@@ -155,25 +155,30 @@ impl Listing {
     }
 
     fn table(&self, short_ids: bool) -> Vec<Vec<String>> {
-        let is_shown = |(index, column): (usize, &Column)| {
-            let has_content = |row: &Row| row.cells.get(index).is_some_and(|cell| !cell.is_empty());
-            column.is_shown && (!column.needs_content || self.rows.iter().any(has_content))
-        };
-        let are_shown: Vec<_> = self.columns.iter().enumerate().map(is_shown).collect();
-        let visible_cells = |cells: Vec<String>| -> Vec<String> {
-            let pairs = cells.into_iter().zip(&are_shown);
-            pairs.filter(|(_, is_shown)| **is_shown).map(|(cell, _)| cell).collect()
-        };
         let header = self.columns.iter().map(|column| column.header.to_owned()).collect();
-        let format_id = |id: &str| if short_ids { short_id(id) } else { id.to_owned() };
-        let rows = self.rows.iter().map(|row| {
+        let mut table: Vec<Vec<String>> = vec![header];
+        for row in &self.rows {
             let mut cells = row.cells.clone();
-            if let Some(id) = cells.first_mut() {
-                *id = format_id(id) + row.mark;
+            if short_ids && let Some(id) = cells.first_mut() {
+                *id = short_id(id);
             }
-            visible_cells(cells)
-        });
-        std::iter::once(visible_cells(header)).chain(rows).collect()
+            if let Some(id) = cells.first_mut() {
+                id.push_str(row.mark);
+            }
+            table.push(cells);
+        }
+
+        let shown: Vec<_> = (0..self.columns.len()).filter(|index| self.is_shown(*index)).collect();
+        for cells in &mut table {
+            *cells = shown.iter().filter_map(|index| cells.get(*index).cloned()).collect();
+        }
+        table
+    }
+
+    fn is_shown(&self, index: usize) -> bool {
+        let column = &self.columns[index];
+        let mut cells = self.rows.iter().filter_map(|row| row.cells.get(index));
+        column.is_shown && (!column.needs_content || cells.any(|cell| !cell.is_empty()))
     }
 
     fn lines(&self, template: &FormatTemplate) -> Result<String, FormatError> {

@@ -36,15 +36,16 @@ pub(crate) enum TlsError {
 /// Builds a connector that trusts the certificates in `ca`, or else `SSL_CERT_FILE` or the system
 /// bundle.
 pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
-    let explicit_path =
-        ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
-    let system_bundle = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
-    let path = explicit_path.or_else(system_bundle).ok_or(TlsError::NoSystemRoots)?;
+    let path = ca
+        .map(Path::to_owned)
+        .or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from))
+        .or_else(|| SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists()))
+        .ok_or(TlsError::NoSystemRoots)?;
 
     let file = path.display().to_string();
-    let to_error =
-        |error: io::Error| TlsError::Read { file: file.clone(), reason: os_error(&error) };
-    let roots = load_roots(&fs::read(&path).map_err(to_error)?).ok_or(TlsError::Empty(file))?;
+    let pem = fs::read(&path)
+        .map_err(|error| TlsError::Read { file: file.clone(), reason: os_error(&error) })?;
+    let roots = load_roots(&pem).ok_or(TlsError::Empty(file))?;
 
     let min_version = env::var("COFFER_MIN_TLS").ok().map(|text| TlsVersion::parse(&text));
     let min_version = min_version.transpose().or(Err(TlsError::Version))?.unwrap_or_default();

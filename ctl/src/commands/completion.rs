@@ -68,15 +68,13 @@ async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Fai
     let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
     let client = Client::connect(&host.with_consistency(consistency)).await?;
 
-    let list_names = async |class| {
-        let secrets =
-            client.list_secrets(class, vec![("name".to_owned(), prefix.to_owned())]).await?;
-        Ok(secrets.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
-    };
-
     match kind {
-        Kind::Secret => list_names(Class::Secret).await,
-        Kind::Config => list_names(Class::Config).await,
+        Kind::Secret | Kind::Config => {
+            let class = if matches!(kind, Kind::Secret) { Class::Secret } else { Class::Config };
+            let filters = vec![("name".to_owned(), prefix.to_owned())];
+            let secrets = client.list_secrets(class, filters).await?;
+            Ok(secrets.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
+        }
         Kind::Node => {
             Ok(client.nodes().await?.nodes.into_iter().map(|node| node.hostname).collect())
         }

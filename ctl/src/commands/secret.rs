@@ -29,6 +29,7 @@ use coffer_core::secret::Class;
 
 use self::change::DestroyOptions;
 use self::schedule::NewSchedule;
+use crate::args::folders::ChangeWaitArgs;
 use crate::args::schedule::ScheduleArgs;
 use crate::args::{CreateArgs, ListArgs, SharedCommand};
 use crate::client::{Client, CreateOptions};
@@ -80,13 +81,14 @@ pub(crate) enum SecretError {
 pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Result<(), Failure> {
     match command {
         SharedCommand::Create(args) => create(host, class, args).await,
-        SharedCommand::Ls { deleted: true, prefix, mut filters, list, read } => {
+        SharedCommand::Ls { deleted, prefix, mut filters, list, read } => {
+            let host = &host.with_consistency(read);
             filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
-            trash::list(&host.with_consistency(read), class, filters, &list).await
-        }
-        SharedCommand::Ls { deleted: false, prefix, mut filters, list, read } => {
-            filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
-            list::list(&host.with_consistency(read), class, filters, &list).await
+            if deleted {
+                trash::list(host, class, filters, &list).await
+            } else {
+                list::list(host, class, filters, &list).await
+            }
         }
         SharedCommand::Inspect { pretty, format, read, references } => {
             let host = &host.with_consistency(read);
@@ -130,16 +132,8 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
                     "to undo a change to {folder}, run the command that it printed, or name the secrets. To find them: coffer secret ls {folder}"
                 )));
             }
-            Box::pin(change::roll_back(
-                host,
-                class,
-                &references,
-                to,
-                force,
-                wait.wait,
-                wait.timeout,
-            ))
-            .await
+            let ChangeWaitArgs { wait, timeout } = wait;
+            Box::pin(change::roll_back(host, class, &references, to, force, wait, timeout)).await
         }
         SharedCommand::Versions { quiet, format, read, reference } => {
             let host = &host.with_consistency(read);

@@ -280,23 +280,20 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
         then => format!("{} ago", format_approximate_duration(now.saturating_sub(then))),
     };
 
-    rows.extend(controllers.iter().map(|controller| {
+    for controller in controllers {
         let next = match secs(controller.next_at) {
             0 => "on next change".to_owned(),
             next_at => format!("in {}", format_approximate_duration(next_at.saturating_sub(now))),
         };
-        let succeeded = ago(controller.succeeded_at);
-        let failed = ago(controller.failed_at);
-        let reason = out::printable(&controller.failure);
-        vec![
+        rows.push(vec![
             controller.name.clone(),
-            succeeded,
+            ago(controller.succeeded_at),
             controller.failures.to_string(),
             next,
-            failed,
-            reason,
-        ]
-    }));
+            ago(controller.failed_at),
+            out::printable(&controller.failure),
+        ]);
+    }
 
     table::append(&mut page, &rows);
     page

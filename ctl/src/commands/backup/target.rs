@@ -39,15 +39,11 @@ impl Target {
     /// Creates the file, readable only by its owner. Never overwrites an existing file.
     pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
         if path == Path::new("-") {
-            return if io::stdout().is_terminal() {
-                Err(BackupError::Terminal)
-            } else {
-                Ok(Self::Stdout)
-            };
+            let is_terminal = io::stdout().is_terminal();
+            return if is_terminal { Err(BackupError::Terminal) } else { Ok(Self::Stdout) };
         }
-        let exists_error = || BackupError::Exists { file: path.display().to_string() };
         if path.symlink_metadata().is_ok() {
-            return Err(exists_error());
+            return Err(BackupError::Exists { file: path.display().to_string() });
         }
 
         let mut part_path = path.as_os_str().to_owned();

@@ -43,11 +43,8 @@ pub(super) async fn import(
     is_recursive: bool,
 ) -> Result<(), Failure> {
     let dir_name = path.display().to_string();
-    let unreadable = |error: io::Error| {
-        let dir = dir_name.clone();
-        let reason = os_error(&error);
-        DirError::Unreadable { dir, reason }
-    };
+    let unreadable =
+        |error| DirError::Unreadable { dir: dir_name.clone(), reason: os_error(&error) };
 
     let dir = File::open(path).map_err(unreadable)?;
     let names = list_entry_names(path, is_recursive).map_err(unreadable)?;

@@ -185,12 +185,10 @@ pub(super) async fn roll_back(
     let mut batch = Batch::new(prefix);
 
     for target in targets {
-        let invalid = || {
-            Failure::new(format_args!("expected NAME@NUMBER or NAME@{ABSENT}, but got {target}"))
+        let Some((name, number)) = parse_target(target) else {
+            let text = format!("expected NAME@NUMBER or NAME@{ABSENT}, but got {target}");
+            return Err(Failure::new(text));
         };
-        let (name, version) = target.rsplit_once('@').ok_or_else(invalid)?;
-        let number =
-            (version != ABSENT).then(|| version.parse()).transpose().map_err(|_| invalid())?;
 
         let secret = existing.get(&Folded::of(&format!("{prefix}{name}")));
         let current = secret.map(|secret| secret.current);
@@ -207,4 +205,12 @@ pub(super) async fn roll_back(
     }
     batch.preview(&client).await?;
     batch.apply(&client, Some(wait)).await
+}
+
+/// Splits `NAME@VERSION`. The number is `None` if the secret should be absent.
+fn parse_target(target: &str) -> Option<(&str, Option<u32>)> {
+    match target.rsplit_once('@')? {
+        (name, ABSENT) => Some((name, None)),
+        (name, number) => Some((name, Some(number.parse().ok()?))),
+    }
 }
