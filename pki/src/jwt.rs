@@ -257,9 +257,9 @@ impl<'a> Claims<'a> {
         if early_secs > LEEWAY_SECS {
             return Err(JwtError::Early { secs: early_secs });
         }
-        if expires_at.saturating_sub(issued_at.or(not_before).unwrap_or(now_secs))
-            > LIFETIME_SECS_MAX
-        {
+
+        let start_secs = issued_at.or(not_before).unwrap_or(now_secs);
+        if expires_at.saturating_sub(start_secs) > LIFETIME_SECS_MAX {
             return Err(JwtError::Lifetime);
         }
         Ok(())

@@ -120,14 +120,16 @@ pub(crate) fn params(
     subject.push(DnType::OrganizationalUnitName, plan.role.ou());
     subject.push(DnType::CommonName, plan.node);
 
-    let names = plan.role.names(plan.node).into_iter();
-    let names = names.map(|name| Ok(SanType::DnsName(name.try_into()?)));
+    let mut names = Vec::new();
+    for name in plan.role.names(plan.node) {
+        names.push(SanType::DnsName(name.try_into()?));
+    }
     let uri = profile::spiffe_id(plan.cluster, plan.node);
-    let uri = std::iter::once_with(|| Ok(SanType::URI(uri.as_str().try_into()?)));
+    names.push(SanType::URI(uri.as_str().try_into()?));
 
     let mut params = CertificateParams::default();
     params.distinguished_name = subject;
-    params.subject_alt_names = names.chain(uri).collect::<Result<_, rcgen::Error>>()?;
+    params.subject_alt_names = names;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
