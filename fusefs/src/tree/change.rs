@@ -227,7 +227,9 @@ impl Tree {
         let old_listing =
             self.directories.get(&directory).map(|existing| Arc::clone(&existing.listing));
         // A new directory is not cached yet, so it needs no invalidation.
-        changed.extend(old_listing.as_ref().map(|_| directory));
+        if old_listing.is_some() {
+            changed.push(directory);
+        }
         let old_listing = old_listing.unwrap_or_default();
 
         let mut entries = Vec::new();
@@ -248,9 +250,8 @@ impl Tree {
 
         let listing = Arc::new(Listing::from_sorted(entries.into_iter()));
         let subdirs: BTreeSet<Ino> = listing.directories().collect();
-        changed.extend(
-            self.remove_directories(old_listing.directories().filter(|ino| !subdirs.contains(ino))),
-        );
+        let removed = old_listing.directories().filter(|ino| !subdirs.contains(ino));
+        changed.extend(self.remove_directories(removed));
 
         if let Some(subtree) = self.subtrees.get_mut(&id) {
             subtree.leaves.extend(listing.files());
