@@ -7,6 +7,14 @@
 use prost::bytes::Buf;
 use prost::{DecodeError, Message};
 
+// The wire types of Protocol Buffers.
+const VARINT: u64 = 0;
+const FIXED_64: u64 = 1;
+const LENGTH_DELIMITED: u64 = 2;
+const GROUP_START: u64 = 3;
+const GROUP_END: u64 = 4;
+const FIXED_32: u64 = 5;
+
 /// The memory limit for an API message.
 pub const MESSAGE_MEMORY_BYTES_MAX: usize = 40 << 20;
 /// The memory limit for stored messages and messages between managers. It is higher than the API
@@ -140,12 +148,12 @@ impl MemoryBudget {
             let kind = index.map(|index| (index, shape.fields[index].1));
 
             match key & 7 {
-                0 => {
+                VARINT => {
                     read_varint(&mut rest)?;
                 }
-                1 => drop(take_bytes(&mut rest, 8)?),
-                5 => drop(take_bytes(&mut rest, 4)?),
-                2 => {
+                FIXED_64 => drop(take_bytes(&mut rest, 8)?),
+                FIXED_32 => drop(take_bytes(&mut rest, 4)?),
+                LENGTH_DELIMITED => {
                     let length = read_varint(&mut rest)?;
                     let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
                     let bytes = take_bytes(&mut rest, length)?;
@@ -159,7 +167,7 @@ impl MemoryBudget {
                 }
                 // prost skips the fields of a group. This estimate counts them as fields of the
                 // enclosing message.
-                3 | 4 => continue,
+                GROUP_START | GROUP_END => continue,
                 _ => return Err(BudgetError::Malformed),
             }
 
