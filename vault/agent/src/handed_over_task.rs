@@ -436,6 +436,8 @@ impl HandedOverTask {
 
 #[cfg(test)]
 mod tests {
+    use coffer_core::service::Grant;
+
     use super::*;
 
     // Covers case 31 in docs/attacks.md.
