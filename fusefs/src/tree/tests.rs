@@ -17,7 +17,7 @@ fn tree() -> Tree {
 }
 
 fn content(bytes: &[u8]) -> Arc<Guarded> {
-    Arc::new(Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes)).unwrap())
+    Arc::new(Guarded::copy_of(bytes).unwrap())
 }
 
 fn file(name: &str, object: &str, version: u64, bytes: &[u8]) -> File {

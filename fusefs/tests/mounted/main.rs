@@ -78,7 +78,7 @@ fn fresh_id() -> SubtreeId {
 }
 
 fn file(name: &str, version: u64, bytes: &[u8]) -> File {
-    let content = Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes)).unwrap();
+    let content = Guarded::copy_of(bytes).unwrap();
     File {
         name: FileName::parse(name).unwrap(),
         uid: 0,

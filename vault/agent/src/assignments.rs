@@ -147,7 +147,7 @@ fn decode_assigned_value(
     // The message's own buffer is wiped when it is freed.
     let swarmkit::SecretSpec { data, templating } = value.spec.unwrap_or_default();
     let is_template = templating.is_some();
-    let content = Guarded::filled(data.len(), |bytes| bytes.copy_from_slice(&data));
+    let content = Guarded::copy_of(&data);
     let content = content.map_err(|error| Status::resource_exhausted(error.to_string()))?;
     let timestamp = value.meta.unwrap_or_default().created_at;
     let created_at = Timestamp::from_nanos(period_to_nanos(timestamp));

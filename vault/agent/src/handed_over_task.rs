@@ -340,7 +340,7 @@ fn decode_value(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, 
     let version = value.version;
     let is_template = value.is_template;
     let created_at = Timestamp::from_nanos(value.created_at);
-    let content = Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes));
+    let content = Guarded::copy_of(bytes);
     let content = Arc::new(content.map_err(io::Error::other)?);
     let key = ValueKey { class, object, version, field: value.field.map(FieldDigest) };
     Ok((key, Value { created_at, is_template, content }))

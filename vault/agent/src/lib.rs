@@ -300,29 +300,24 @@ impl Agent {
         facts: Option<Arc<TaskMetadata>>,
         user_lease: run::UserLease,
     ) -> run::Job {
-        let setup = Arc::clone(&self.setup);
-        let reports = self.reports.clone();
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
-        // Leave the node ports empty. They are needed only to confine a new task, and `start` sets
-        // them.
-        let node = self.node.clone();
-        let node_ports = Vec::new();
 
         let (team, service) =
             facts.as_ref().map_or(("", ""), |facts| (&facts.team, &facts.service_name));
-        let charge = setup.budget.new_charge(team, service);
+        let charge = self.setup.budget.new_charge(team, service);
 
         run::Job {
             task,
             spec,
             facts,
-            setup,
-            reports,
+            setup: Arc::clone(&self.setup),
+            reports: self.reports.clone(),
             certificates: Arc::clone(&self.certificates),
             user_lease,
             charge,
-            node,
-            node_ports,
+            node: self.node.clone(),
+            // The node ports are needed only to confine a new task, and `start` sets them.
+            node_ports: Vec::new(),
             api_ports: Vec::new(),
             containers,
         }

@@ -157,15 +157,22 @@ impl Job {
         // node is demoted.
         drop(work);
 
-        let files = async { self.build_files(cost? + delivered.old_bytes(), versions).await }.await;
-        let result = files.map_err(|error| chain(&error)).and_then(|files| {
-            let mut next = versions.clone();
-            next.mark_delivered();
-            // Save the new versions with the supervisor before publishing them. Otherwise the next
-            // daemon could restore the old versions.
-            save(&next);
-            delivered.replace(files).map(|()| next).map_err(|error| chain(&error))
-        });
+        let files = match cost {
+            Ok(cost) => self.build_files(cost + delivered.old_bytes(), versions).await,
+            Err(error) => Err(error),
+        };
+        let result = match files {
+            Ok(files) => {
+                let mut next = versions.clone();
+                next.mark_delivered();
+                // Save the new versions with the supervisor before publishing them. Otherwise the
+                // next daemon could restore the old versions.
+                save(&next);
+                delivered.replace(files).map(|()| next).map_err(|error| chain(&error))
+            }
+            Err(error) => Err(chain(&error)),
+        };
+
         let signal_to_send = match result {
             Ok(next) => {
                 *versions = next;

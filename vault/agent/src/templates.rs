@@ -183,7 +183,7 @@ impl Renderer<'_> {
             return Err(RenderError::Long { class, end });
         }
 
-        let content = Guarded::filled(rendered.len(), |buffer| buffer.copy_from_slice(&rendered))?;
+        let content = Guarded::copy_of(&rendered)?;
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
         let inputs_hash = inputs_hash.finish();
         let inputs_hash = inputs_hash.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);

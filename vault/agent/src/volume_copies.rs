@@ -402,11 +402,10 @@ impl Updater {
         }
 
         let find_held = |grant: &CertificateGrant| match &self.certified {
-            Some(certified) => self
-                .versions
-                .certificates
-                .get(certified.iter().position(|old| old == grant)?)
-                .cloned(),
+            Some(certified) => {
+                let position = certified.iter().position(|old| old == grant)?;
+                self.versions.certificates.get(position).cloned()
+            }
             None => HeldCertificate::from_files(&self.published.as_ref()?.files, &grant.target),
         };
 

@@ -133,7 +133,7 @@ impl ValueReader<'_> {
         }
 
         let Some(bytes) = self.fields.get(&field).map(Plaintext::expose) else { return Ok(None) };
-        Ok(Some(to_value(Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes))?)))
+        Ok(Some(to_value(Guarded::copy_of(bytes)?)))
     }
 }
 

@@ -109,6 +109,11 @@ impl Guarded {
         Ok(guarded)
     }
 
+    /// Copies bytes into guarded memory. The caller is responsible for wiping the original.
+    pub fn copy_of(bytes: &[u8]) -> Result<Self, GuardError> {
+        Self::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes))
+    }
+
     /// Returns the secret bytes.
     pub fn expose(&self) -> &[u8] {
         let Some(allocation) = &self.allocation else { return &[] };

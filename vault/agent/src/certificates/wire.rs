@@ -101,8 +101,7 @@ pub fn encode_response(response: TaskCertificate) -> swarmkit::TaskCertificateRe
 }
 
 fn parse_response(response: swarmkit::TaskCertificateResponse) -> Result<TaskCertificate, Status> {
-    let key =
-        response.key.map(|key| Guarded::filled(key.len(), |buffer| buffer.copy_from_slice(&key)));
+    let key = response.key.map(|key| Guarded::copy_of(&key));
     Ok(TaskCertificate {
         serial: Serial::from_bytes(&response.serial).ok_or_else(|| invalid("serial number"))?,
         chain: response.chain,

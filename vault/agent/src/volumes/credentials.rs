@@ -174,9 +174,13 @@ pub fn serve(
 ) -> Option<ListenerGuard> {
     let volumes = Arc::clone(volumes?);
     let path = run_dir.credentials_socket();
-    let socket = listen(&path).inspect_err(|error| {
-        tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
-    });
+    let socket = match listen(&path) {
+        Ok(socket) => socket,
+        Err(error) => {
+            tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
+            return None;
+        }
+    };
 
     let supervisor = supervisor.clone();
     let handler = move |stream: UnixStream| {
@@ -195,7 +199,7 @@ pub fn serve(
         }
     };
 
-    let accepting = tokio::spawn(accept(socket.ok()?, UNITS_MAX, handler)).abort_handle();
+    let accepting = tokio::spawn(accept(socket, UNITS_MAX, handler)).abort_handle();
     Some(ListenerGuard { accepting, path })
 }
 
@@ -284,7 +288,7 @@ impl Volumes {
                 .variable_versions()
                 .ok_or_else(|| CredentialError::NoVariables(name.to_owned()))?;
             let Launch { json, opens, .. } = source.launch();
-            let value = Guarded::filled(json.len(), |buffer| buffer.copy_from_slice(&json))?;
+            let value = Guarded::copy_of(&json)?;
             inner.record_load(request, Record { name: name.to_owned(), held, ..Record::default() });
             return Ok((opens, Arc::new(value)));
         }
@@ -372,7 +376,7 @@ mod tests {
     }
 
     fn file(name: &str, value: &[u8]) -> File {
-        let content = Guarded::filled(value.len(), |buffer| buffer.copy_from_slice(value)).unwrap();
+        let content = Guarded::copy_of(value).unwrap();
         File {
             name: FileName::parse(name).unwrap(),
             uid: 0,

@@ -50,7 +50,7 @@ pub(crate) fn field_files(
                     Arc::clone(&old.content)
                 }
                 Some(_) | None => {
-                    let copy = Guarded::filled(value.len(), |buffer| buffer.copy_from_slice(value));
+                    let copy = Guarded::copy_of(value);
                     Arc::new(copy.map_err(|error| error.to_string())?)
                 }
             };
