@@ -60,17 +60,15 @@ impl Aggregator {
             return Some(record);
         }
 
-        let kind = (record.actor.call, record.outcome);
+        let mut kind = (record.actor.call, record.outcome);
         // Calls that return keys are never merged into the catch-all record. There are only a few
         // kinds of such calls, so the number of records stays bounded.
         let is_separate = caller.counted.contains_key(&kind)
             || caller.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
-        let kind = if is_separate {
-            kind
-        } else {
-            (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0))
-        };
+        if !is_separate {
+            kind = (0, i32::from(Code::Unknown).cast_unsigned());
+        }
 
         let index = record.index;
         let address = record.actor.address;
@@ -78,7 +76,8 @@ impl Aggregator {
         let counted = caller.counted.entry(kind).or_insert_with(|| {
             let mut counted = Record { touched: Vec::new(), request: None, times: 0, ..record };
             counted.actor.note = Note::NONE;
-            (counted.actor.pid, counted.actor.call, counted.outcome) = (0, kind.0, kind.1);
+            counted.actor.pid = 0;
+            (counted.actor.call, counted.outcome) = kind;
             counted
         });
 

@@ -261,6 +261,7 @@ impl Chain {
                 |number| is_kept(number).then(|| self.read(number..=number)).transpose();
             let oldest = read_entry(first)?.unwrap_or_default();
             let entries = read_entry(earlier)?.unwrap_or_default();
+            // Start over if records were dropped in the meantime.
             if self.index.lock().dropped >= first {
                 continue;
             }
@@ -322,16 +323,17 @@ impl Writer {
                 bytes = 0;
             }
             let encoded = record.encode(&head.digest);
-            (head, bytes) = (head_of(head.number + 1, &encoded), bytes + encoded.len());
+            head = head_of(head.number + 1, &encoded);
+            bytes += encoded.len();
             entries.push(Stored::Entry(position_of(head.number), encoded));
         }
 
         if self.store(entries) {
             let mut index = self.chain.index.lock();
             index.links.head = head;
-            (old_head.number + 1..)
-                .zip(records)
-                .for_each(|(number, record)| index.add(number, Some(record)));
+            for (number, record) in (old_head.number + 1..).zip(records) {
+                index.add(number, Some(record));
+            }
         }
     }
 

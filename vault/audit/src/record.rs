@@ -94,19 +94,18 @@ impl Record {
             actor.note = note;
         }
 
-        let (touched, versions, issued, removed) = Default::default();
         Self {
             number: 0,
             at: timestamp,
             actor,
             attribution,
-            touched,
-            versions,
+            touched: Vec::new(),
+            versions: Vec::new(),
             outcome: 0,
             request: None,
             index: 0,
-            issued,
-            removed,
+            issued: Vec::new(),
+            removed: Vec::new(),
             times: 1,
         }
     }
@@ -218,12 +217,13 @@ impl Record {
         let mut removed: BTreeMap<_, _> =
             self.removed.drain(..).map(|object| (object.id, object)).collect();
 
-        let to_record = |ids: &[ObjectId]| {
+        let mut records = Vec::new();
+        for ids in touched.chunks(chunk_size) {
             let versions = versions.next().unwrap_or_default().to_vec();
             let removed = ids.iter().filter_map(|id| removed.remove(id)).collect();
-            Self { touched: ids.to_vec(), versions, removed, ..self.clone() }
-        };
-        touched.chunks(chunk_size).map(to_record).collect()
+            records.push(Self { touched: ids.to_vec(), versions, removed, ..self.clone() });
+        }
+        records
     }
 
     /// Truncates the object lists to the per-record limit, which is much lower for a rejected

@@ -145,26 +145,30 @@ impl RepeatCounter {
         let length_secs = if is_low { LONG_WINDOW_SECS } else { WINDOW_SECS };
         let source = self.source_of(actor);
 
-        if let Some(window) = self.windows.get_mut(&key) {
-            if window.is_open(now_secs) {
+        match self.windows.get_mut(&key) {
+            Some(window) if window.is_open(now_secs) => {
                 let recorded = self.sources.entry(window.caller).or_default();
-                let read = (recorded.len() < SOURCE_READS_MAX)
-                    .then(|| self.hasher.hash_one((source, &key)));
-                self.source_count +=
-                    read.into_iter().chain([source]).filter(|hash| recorded.insert(*hash)).count();
+                if recorded.len() < SOURCE_READS_MAX {
+                    let read = self.hasher.hash_one((source, &key));
+                    self.source_count += usize::from(recorded.insert(read));
+                }
+                self.source_count += usize::from(recorded.insert(source));
                 return None;
             }
-
-            window.source = source;
-            (window.opened_at_secs, window.length_secs) = (now_secs, length_secs);
-            return window.counted.take().map(|record| *record);
+            Some(window) => {
+                window.source = source;
+                window.opened_at_secs = now_secs;
+                window.length_secs = length_secs;
+                return window.counted.take().map(|record| *record);
+            }
+            None => {}
         }
 
         let caller = allowance.map(|allowance| allowance.caller);
         let added = key.versions.len();
         let caller_total = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
-        if added > 0 && caller_total <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX
-        {
+        let fits = caller_total <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX;
+        if added > 0 && fits {
             self.versions += added;
             self.versions_by_caller.insert(caller, caller_total);
             let window =
@@ -207,7 +211,8 @@ impl RepeatCounter {
             let record = Record::new(now, actor.clone(), attribute());
             Box::new(Record { touched, versions, times: 0, ..record })
         });
-        (counted.at, counted.times) = (now, counted.times.saturating_add(1));
+        counted.at = now;
+        counted.times = counted.times.saturating_add(1);
 
         // The record keeps only the details that are true of every read that it counts.
         counted.actor.address.take_if(|first| Some(*first) != actor.address);

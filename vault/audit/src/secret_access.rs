@@ -319,8 +319,6 @@ impl OpenObserver for AuditHook {
         // If the subtree is unknown, its task has just exited, and the open is not recorded.
         let Some((task, service)) = reader else { return RecordStatus::Kept };
 
-        let program = sanitize_program_path(&program);
-        let (reader, gap) = Default::default();
         self.log.record(OpenDetails {
             task,
             service,
@@ -328,10 +326,10 @@ impl OpenObserver for AuditHook {
             version,
             pid,
             uid,
-            program,
+            program: sanitize_program_path(&program),
             is_refused,
-            reader,
-            gap,
+            reader: String::new(),
+            gap: String::new(),
         });
         RecordStatus::Kept
     }

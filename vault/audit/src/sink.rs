@@ -129,12 +129,11 @@ impl Source {
         let mut batch = read(&self.chains, before)?;
 
         let state = self.waiting.latest_state.get().map(|latest| latest());
-        let newest = batch.records.iter().map(|(_, record)| record.index).max().unwrap_or(0);
         let state = state.filter(|state| state.cluster().is_some());
-        if self.has_names != Some(false)
-            && state.as_ref().is_none_or(|state| state.index() < newest)
-            && self.started_at.elapsed() < NAMES_WAIT
-        {
+        let newest = batch.records.iter().map(|(_, record)| record.index).max().unwrap_or(0);
+        let is_state_behind = state.as_ref().is_none_or(|state| state.index() < newest);
+        let may_have_names = self.has_names != Some(false);
+        if may_have_names && is_state_behind && self.started_at.elapsed() < NAMES_WAIT {
             return Ok(None);
         }
 
@@ -146,14 +145,13 @@ impl Source {
         let records = std::mem::take(&mut batch.records);
         let removed = records.iter().flat_map(|(_, record)| &record.removed);
         let last_names = removed.map(|object| (object.id, object.name.as_str())).collect();
-        let lines = records.iter().map(|(log, record)| {
+        for (log, record) in &records {
             let mut line = record_to_json(*log, record);
             if let Some(state) = &state {
                 add_names(&mut line, record, state, &last_names);
             }
-            line
-        });
-        batch.lines.extend(lines);
+            batch.lines.push(line);
+        }
         Ok(Some(batch))
     }
 
@@ -195,10 +193,10 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
             let [before, current] = [before, current.as_deref()].map(|sink| sink.unwrap_or("none"));
             notice(format!("sink changed from {before} to {current}"));
             cursor = None;
-            sink.map_or_else(
-                || source.dir.remove(&file),
-                |sink| save_cursor(source.dir.as_ref(), sink, None),
-            )?;
+            match sink {
+                Some(sink) => save_cursor(source.dir.as_ref(), sink, None)?,
+                None => source.dir.remove(&file)?,
+            }
         }
 
         let Some(sink) = sink else { continue };
@@ -249,8 +247,8 @@ impl Progress {
         while audit.strong_count() > 0 {
             let copied = self.copy(audit);
             let mut state = self.state.lock();
-            (state.error, state.writes_since) =
-                (copied.as_ref().err().map(ToString::to_string), None);
+            state.error = copied.as_ref().err().map(ToString::to_string);
+            state.writes_since = None;
             drop(state);
             if !copied.unwrap_or(false) {
                 std::thread::sleep(POLL_INTERVAL);
@@ -279,7 +277,8 @@ impl Progress {
         state.cursor = Some(cursor);
         state.checkpoint.take_if(|pending| Some(&*pending) == checkpoint.as_ref());
         for (count, _) in &gaps {
-            (state.missed, state.missed_at) = (state.missed + count, Some(Instant::now()));
+            state.missed += count;
+            state.missed_at = Some(Instant::now());
         }
         drop(state);
 

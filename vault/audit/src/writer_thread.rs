@@ -83,12 +83,10 @@ impl WriterThread {
         }
 
         let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
-        let queue = Arc::clone(&guard.waiting);
-        let dir = Arc::clone(&audit_dir.location.dir);
         let source = Source {
             chains: chains.clone(),
-            waiting: queue,
-            dir,
+            waiting: Arc::clone(&guard.waiting),
+            dir: Arc::clone(&audit_dir.location.dir),
             has_names: settings.sinks_get_names,
             started_at: Instant::now(),
         };

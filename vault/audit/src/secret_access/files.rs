@@ -207,9 +207,9 @@ pub(super) fn verify(
                 continue;
             };
 
-            let chains_from = |previous: &String| encode_line(&record, previous).1 == chain;
-            if !previous.as_ref().is_none_or(chains_from) || (last > 0 && record.number != last + 1)
-            {
+            let is_chained = previous.is_none_or(|digest| encode_line(&record, &digest).1 == chain);
+            let is_next = last == 0 || last.checked_add(1) == Some(record.number);
+            if !is_chained || !is_next {
                 return Err(format!(
                     "{}: the hash chain is broken; a record was changed, removed or reordered",
                     location()
@@ -217,7 +217,8 @@ pub(super) fn verify(
             }
 
             first = if first == 0 { record.number } else { first };
-            (last, previous) = (record.number, Some(chain));
+            last = record.number;
+            previous = Some(chain);
         }
     }
 

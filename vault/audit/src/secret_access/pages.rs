@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -68,34 +69,41 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     let start = if span.is_backwards { 0 } else { log_file.bytes.saturating_sub(tail_bytes) };
     let text = read_text(&log_file.file, start, log_file.bytes)?;
 
-    let matcher = Matcher::of(filter);
-    let from = page.next;
-    let is_in_range = |number| if span.is_backwards { number <= from } else { number >= from };
-    // Filter on the raw text first, because parsing is much slower.
-    let may_match = |line: &&str| {
-        let timestamp = field(line, "\"At\":").map(Timestamp::from_nanos);
-        field(line, "\"Number\":").is_some_and(is_in_range)
-            && timestamp.is_some_and(|timestamp| matcher.overlaps(timestamp, timestamp))
-            && (filter.objects.is_empty()
-                || filter.objects.iter().any(|id| line.contains(id.as_str())))
-    };
-
     let mut lines: Vec<&str> = text.lines().collect();
     if span.is_backwards {
         lines.reverse();
     }
-    let records =
-        lines.into_iter().filter(may_match).filter_map(|line| Some(parse_line(line.as_bytes())?.0));
-    page.records = records
+
+    let matcher = Matcher::of(filter);
+    let numbers = if span.is_backwards { 0..=page.next } else { page.next..=u64::MAX };
+    page.records = lines
+        .into_iter()
+        .filter(|line| may_match(line, &numbers, filter, &matcher))
+        .filter_map(|line| Some(parse_line(line.as_bytes())?.0))
         .filter(|record| matcher.matches(record.at, terms(record)))
         .take(span.limit)
         .collect();
 
-    let end = if span.is_backwards { &log_file.first } else { &log_file.last };
-    let last_scanned =
-        page.records.last().filter(|_| page.records.len() == span.limit).unwrap_or(end).number;
+    let last_scanned = match page.records.last() {
+        Some(last) if page.records.len() == span.limit => last.number,
+        _ if span.is_backwards => log_file.first.number,
+        _ => log_file.last.number,
+    };
     page.advance_past(span, last_scanned);
     Ok(page)
+}
+
+/// Checks a line's raw text, which is much faster than parsing it.
+fn may_match(
+    line: &str,
+    numbers: &RangeInclusive<u64>,
+    filter: &Filter,
+    matcher: &Matcher<'_>,
+) -> bool {
+    let timestamp = field(line, "\"At\":").map(Timestamp::from_nanos);
+    field(line, "\"Number\":").is_some_and(|number| numbers.contains(&number))
+        && timestamp.is_some_and(|timestamp| matcher.overlaps(timestamp, timestamp))
+        && (filter.objects.is_empty() || filter.objects.iter().any(|id| line.contains(id.as_str())))
 }
 
 /// Returns the number after a field name. The name cannot match inside a string value, because its
