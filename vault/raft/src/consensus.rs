@@ -153,16 +153,14 @@ pub struct Consensus {
 impl Consensus {
     /// Opens the log and snapshots, and starts Raft.
     pub async fn start(options: ConsensusOptions) -> Result<Self, StartError> {
-        let local = options.envelope();
-
-        let keys = options.keys;
-        let dir = options.snapshot_folder;
-        let audit = options.audit.clone();
-        let cluster = options.cluster;
-        let context = SnapshotContext { folder: dir, keys: Arc::clone(&keys), audit, cluster };
-        let mut pulses: Vec<_> = options.audit.pulses();
-        let snapshot_dir = Arc::clone(&context.folder);
-        let machine = Machine::restore(context)?;
+        let envelope = options.envelope();
+        let mut pulses = options.audit.pulses();
+        let machine = Machine::restore(SnapshotContext {
+            folder: Arc::clone(&options.snapshot_folder),
+            keys: Arc::clone(&options.keys),
+            audit: options.audit.clone(),
+            cluster: options.cluster,
+        })?;
 
         let views = machine.views();
         let events = machine.events();
@@ -175,12 +173,14 @@ impl Consensus {
         let entropy = Box::new(entropy::random::<32>);
         let pulse = DiskActivity::default();
         let hooks = WriterHooks { entropy, fault: options.on_fault, pulse };
-        let location = options.log_location;
-        let log_options = options.log_options;
-        let opened =
-            open_log(location, options.log_key, log_options, hooks, machine.applied_index())?;
-        let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
-        let store = log.clone();
+        let applied_index = machine.applied_index();
+        let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = open_log(
+            options.log_location,
+            options.log_key,
+            options.log_options,
+            hooks,
+            applied_index,
+        )?;
         if let Some(applied) = &views.borrow().applied {
             log.set_vote_if_missing(applied);
         }
@@ -198,9 +198,9 @@ impl Consensus {
         let peers = Peers {
             election_timeout,
             leader_changes: leader_changes.clone(),
-            envelope: local,
+            envelope,
             dialer: options.dialer,
-            keys: Arc::clone(&keys),
+            keys: Arc::clone(&options.keys),
             conflict: Arc::clone(&conflict),
             followers: Followers::default(),
             views: views.clone(),
@@ -228,15 +228,15 @@ impl Consensus {
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
             batcher: batcher.clone(),
-            envelope: local,
-            snapshots: snapshot_dir,
-            keys,
+            envelope,
+            snapshots: options.snapshot_folder,
+            keys: options.keys,
             stamps: Arc::clone(&stamps),
             views: views.clone(),
             leader_contact: LastEventTime::new(),
             copy_progress: LastEventTime::new(),
             dialer: Arc::clone(&peers.dialer),
-            log,
+            log: log.clone(),
             conflict,
             leader_changes: leader_changes.clone(),
         };
@@ -246,7 +246,6 @@ impl Consensus {
         let leader_since = LastEventTime::new();
         let is_leader = watch_leadership(&raft, leader_since.clone(), leader_changes);
 
-        let log = log_keys;
         Ok(Self {
             raft,
             batcher,
@@ -261,8 +260,8 @@ impl Consensus {
             events,
             torn,
             disk,
-            log,
-            store,
+            log: log_keys,
+            store: log,
         })
     }
 
@@ -347,7 +346,9 @@ impl Consensus {
                 Ok(Err(AttemptError::Unknown)) | Err(_) => may_be_applied = true,
             }
 
-            if may_be_applied && command.request.is_none() || Instant::now() + RETRY > deadline {
+            // Without a request ID, a retry could apply the command twice.
+            let is_retry_safe = !may_be_applied || command.request.is_some();
+            if !is_retry_safe || Instant::now() + RETRY > deadline {
                 break;
             }
             self.pause().await?;

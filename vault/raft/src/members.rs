@@ -180,27 +180,26 @@ pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>, st
 /// Sends a round of heartbeats, and returns the members that respond, including the leader.
 pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64> {
     let start = tokio::time::Instant::now();
-    let local_id = *raft.node_id();
-    let responded_within = |millis: u64| -> BTreeSet<u64> {
-        let members = raft_status(raft).members.into_iter();
-        let members =
-            members.filter(|member| member.silent_millis.is_some_and(|silence| silence <= millis));
-        members.map(|member| member.raft_id).chain([local_id]).collect()
-    };
-
     let limit = election_timeout(raft.config()).scale_ms(RESPONSIVE_MS);
-    let expected = responded_within(limit);
+    let expected = responded_within(raft, limit);
     // If Raft has stopped, there will simply be no responses.
     raft.trigger().heartbeat().await.ok();
 
     loop {
         sleep(CHECK_EVERY).await;
         let elapsed = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let responders = responded_within(elapsed);
+        let responders = responded_within(raft, elapsed);
         if responders.is_superset(&expected) || elapsed >= limit {
             return responders;
         }
     }
+}
+
+/// Returns this manager, and the members that it has heard from in the last `millis`.
+fn responded_within(raft: &Raft<Types, Machine>, millis: u64) -> BTreeSet<u64> {
+    let mut members = raft_status(raft).members;
+    members.retain(|member| member.silent_millis.is_some_and(|silence| silence <= millis));
+    members.iter().map(|member| member.raft_id).chain([*raft.node_id()]).collect()
 }
 
 /// Returns the leader for a new manager whose log does not list it yet. Until the log catches up,

@@ -203,14 +203,14 @@ impl LogStore {
 
         let reader = self.0.reader.clone();
         let disk_range = from_disk.clone();
-        let read_entries = move || {
-            let records = reader.read(disk_range, bytes_max)?;
-            let decode = |(position, bytes): (_, Vec<u8>)| {
-                decode_entry(position, &bytes).map_err(io::Error::other)
-            };
-            records.into_iter().map(decode).collect::<io::Result<Vec<_>>>()
-        };
-        let mut entries = simulation::blocking(read_entries).await??;
+        let read = simulation::blocking(move || {
+            let mut entries = Vec::new();
+            for (position, bytes) in reader.read(disk_range, bytes_max)? {
+                entries.push(decode_entry(position, &bytes).map_err(io::Error::other)?);
+            }
+            io::Result::Ok(entries)
+        });
+        let mut entries = read.await??;
 
         // Append the cached entries only if the read is unlimited and the disk read was complete.
         // Otherwise, the caller requests the rest later.

@@ -225,13 +225,6 @@ fn encode_identity(identity: &Identity) -> stored::Identity {
 }
 
 pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, CodecError> {
-    let convert = |invitation: stored::Invitation| {
-        decode_digest_bytes(&invitation.code).map(|code| Invitation {
-            code: CodeDigest(code),
-            until: Timestamp::from_nanos(invitation.until),
-        })
-    };
-
     let mut decoded = Identity {
         id: ObjectId::parse(&identity.id)?,
         name: decode_subject(&identity.name)?,
@@ -240,7 +233,7 @@ pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, Co
         logins: identity.logins.into_iter().map(decode_login).collect::<Result<_, _>>()?,
         tokens: identity.tokens.into_iter().map(trust::decode_token).collect::<Result<_, _>>()?,
         sessions: Vec::new(),
-        invitation: identity.invitation.map(convert).transpose()?,
+        invitation: identity.invitation.map(decode_invitation).transpose()?,
         until: decode_expiry(identity.until),
         is_suspended: identity.is_suspended,
     };
@@ -250,18 +243,19 @@ pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, Co
     Ok(decoded)
 }
 
+fn decode_invitation(invitation: stored::Invitation) -> Result<Invitation, CodecError> {
+    let code = CodeDigest(decode_digest_bytes(&invitation.code)?);
+    Ok(Invitation { code, until: Timestamp::from_nanos(invitation.until) })
+}
+
 /// Encodes a session. The session refers to its JWT login by index, because a login can be long and
 /// can have thousands of sessions.
 fn encode_session(identity: &Identity, session: &Session) -> stored::Session {
-    let key = session.key.bytes().to_vec();
-    let until = session.until.nanos();
-    let groups = session.groups.iter().map(ToString::to_string).collect();
-    let lease = session.lease.map(leases::encode_lease);
     let mut stored = stored::Session {
-        key,
-        until,
-        groups,
-        lease,
+        key: session.key.bytes().to_vec(),
+        until: session.until.nanos(),
+        groups: session.groups.iter().map(ToString::to_string).collect(),
+        lease: session.lease.map(leases::encode_lease),
         is_by_device_flow: session.is_by_device_flow,
         ..stored::Session::default()
     };
