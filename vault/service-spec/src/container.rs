@@ -235,16 +235,7 @@ pub(super) fn read(
     limits.reject_unknown_fields(&["NanoCPUs", "MemoryBytes", "Pids"])?;
     reserved.reject_unknown_fields(&["NanoCPUs", "MemoryBytes"])?;
 
-    let amount = |json: JsonObject<'_>, name: &str| {
-        Ok::<_, RequestJsonError>(json.number(name)?.unwrap_or(0))
-    };
     let mounts = container.objects("Mounts")?.into_iter().map(read_mount);
-    let ulimit = |ulimit: JsonObject<'_>| {
-        let soft = ulimit.signed_number("Soft")?;
-        let hard = ulimit.signed_number("Hard")?;
-        Ok::<_, RequestJsonError>(Ulimit { name: ulimit.text("Name")?, soft, hard })
-    };
-
     let (network, networks) = read_networks(task, service)?;
     let log = task.object("LogDriver")?;
     log.reject_unknown_fields(&["Name", "Options"])?;
@@ -256,13 +247,13 @@ pub(super) fn read(
         networks,
         ports: read_ports(service.object("EndpointSpec")?, warnings)?,
         limits: Limits {
-            nano_cpus: amount(limits, "NanoCPUs")?,
-            memory_bytes: amount(limits, "MemoryBytes")?,
-            pids: amount(limits, "Pids")?,
+            nano_cpus: limits.number("NanoCPUs")?.unwrap_or(0),
+            memory_bytes: limits.number("MemoryBytes")?.unwrap_or(0),
+            pids: limits.number("Pids")?.unwrap_or(0),
         },
         reserved: Reserved {
-            nano_cpus: amount(reserved, "NanoCPUs")?,
-            memory_bytes: amount(reserved, "MemoryBytes")?,
+            nano_cpus: reserved.number("NanoCPUs")?.unwrap_or(0),
+            memory_bytes: reserved.number("MemoryBytes")?.unwrap_or(0),
         },
         privileges: Privileges {
             added: container.texts("CapabilityAdd")?,
@@ -280,7 +271,7 @@ pub(super) fn read(
             options: dns.texts("Options")?,
         },
         sysctls: container.labels("Sysctls")?,
-        ulimits: container.objects("Ulimits")?.into_iter().map(ulimit).collect::<Result<_, _>>()?,
+        ulimits: read_ulimits(container)?,
         is_read_only: container.flag("ReadOnly")?,
         init: container.has("Init").then(|| container.flag("Init")).transpose()?,
         has_no_health_check: has_no_health_check(container.object("Healthcheck")?, warnings)?,
@@ -359,6 +350,16 @@ fn read_networks(
     Ok((Network::default(), attachments))
 }
 
+fn read_ulimits(container: JsonObject<'_>) -> Result<Vec<Ulimit>, RequestJsonError> {
+    let mut ulimits = Vec::new();
+    for ulimit in container.objects("Ulimits")? {
+        let soft = ulimit.signed_number("Soft")?;
+        let hard = ulimit.signed_number("Hard")?;
+        ulimits.push(Ulimit { name: ulimit.text("Name")?, soft, hard });
+    }
+    Ok(ulimits)
+}
+
 fn read_ports(
     endpoint: JsonObject<'_>,
     warnings: &mut Vec<String>,
@@ -373,47 +374,48 @@ fn read_ports(
         other => return Err(invalid_request(format!("invalid resolution mode: {other:?}"))),
     }
 
-    let port = |port: JsonObject<'_>| {
-        port.reject_unknown_fields(&[
-            "Name",
-            "Protocol",
-            "TargetPort",
-            "PublishedPort",
-            "PublishMode",
-        ])?;
+    endpoint.objects("Ports")?.into_iter().map(|port| read_port(port, warnings)).collect()
+}
 
-        let number = |name: &str| {
-            let number = port.number(name)?.unwrap_or(0);
-            u16::try_from(number).map_err(|_| RequestJsonError::Bad(format!("invalid {name}")))
-        };
-        let target = number("TargetPort")?;
-        let published = number("PublishedPort")?;
+fn read_port(port: JsonObject<'_>, warnings: &mut Vec<String>) -> Result<Port, RequestJsonError> {
+    port.reject_unknown_fields(&[
+        "Name",
+        "Protocol",
+        "TargetPort",
+        "PublishedPort",
+        "PublishMode",
+    ])?;
 
-        let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
-            "" | "ingress" => true,
-            "host" => false,
-            other => return Err(invalid_request(format!("invalid PublishMode: {other:?}"))),
-        };
+    let number = |name: &str| {
+        let number = port.number(name)?.unwrap_or(0);
+        u16::try_from(number).map_err(|_| RequestJsonError::Bad(format!("invalid {name}")))
+    };
+    let target = number("TargetPort")?;
+    let published = number("PublishedPort")?;
 
-        if !port.text("Name")?.is_empty() {
-            warnings.push(format!("port {published}: the Name field is ignored"));
-        }
-        if is_mesh {
-            let port_number = if published == 0 { target } else { published };
-            warnings.push(format!(
-                "port {port_number}: published only on the nodes that run a task, because this cluster has no routing mesh"
-            ));
-        }
-
-        let protocol = match port.text("Protocol")?.as_str() {
-            "" => Protocol::Tcp,
-            word => Protocol::parse_word(word)
-                .ok_or_else(|| invalid_request("invalid port protocol"))?,
-        };
-        Ok(Port { protocol, target, published, is_mesh })
+    let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
+        "" | "ingress" => true,
+        "host" => false,
+        other => return Err(invalid_request(format!("invalid PublishMode: {other:?}"))),
     };
 
-    endpoint.objects("Ports")?.into_iter().map(port).collect()
+    if !port.text("Name")?.is_empty() {
+        warnings.push(format!("port {published}: the Name field is ignored"));
+    }
+    if is_mesh {
+        let port_number = if published == 0 { target } else { published };
+        warnings.push(format!(
+            "port {port_number}: published only on the nodes that run a task, because this cluster has no routing mesh"
+        ));
+    }
+
+    let protocol = match port.text("Protocol")?.as_str() {
+        "" => Protocol::Tcp,
+        word => {
+            Protocol::parse_word(word).ok_or_else(|| invalid_request("invalid port protocol"))?
+        }
+    };
+    Ok(Port { protocol, target, published, is_mesh })
 }
 
 fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {

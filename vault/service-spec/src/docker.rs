@@ -509,32 +509,33 @@ fn read_grant(
         .map_err(invalid_request)?;
 
     // A client that changes only a file's owner or mode must not widen it to the whole object.
-    let file = before
+    let same_file = before
         .iter()
         .find(|existing| existing.object == grant.object && existing.target == grant.target);
-    let field = parse_field(json, &field, FieldName::parse)?.or_else(|| file?.field.clone());
+    let field = parse_field(json, &field, FieldName::parse)?.or_else(|| same_file?.field.clone());
     let grant = Grant {
         variable: parse_field(json, &env, VariableName::parse)?,
         field,
-        purpose: file.map_or(grant.purpose, |file| file.purpose),
-        is_delivery_only: file.is_some_and(|file| file.is_delivery_only),
+        purpose: same_file.map_or(grant.purpose, |file| file.purpose),
+        is_delivery_only: same_file.is_some_and(|file| file.is_delivery_only),
         ..grant
     };
 
-    let is_same = |existing: &Grant| {
-        let owner = |id: Option<u32>| Some(id.unwrap_or(0));
-        let uid = owner(existing.uid);
-        let gid = owner(existing.gid);
-        let existing = existing.clone();
-        let has_version = !version.is_empty();
-        let version = if has_version { existing.version.clone() } else { grant.version.clone() };
-        let variable = existing.variable.clone().filter(|_| grant.variable.is_some());
-        Grant { uid, gid, version, variable, ..existing } == grant
-    };
+    let unchanged = before.iter().find(|existing| is_echo(&grant, existing, !version.is_empty()));
+    Ok(unchanged.map_or(grant, |&existing| existing.clone()))
+}
 
-    let existing =
-        before.iter().find(|existing| is_same(existing)).map(|existing| (*existing).clone());
-    Ok(existing.unwrap_or(grant))
+/// Returns whether a client sent back an existing grant. It may omit the version and the variable,
+/// and it sends 0 for an owner that is not set.
+fn is_echo(sent: &Grant, existing: &Grant, has_version: bool) -> bool {
+    let echo = Grant {
+        uid: Some(existing.uid.unwrap_or(0)),
+        gid: Some(existing.gid.unwrap_or(0)),
+        version: if has_version { existing.version.clone() } else { sent.version.clone() },
+        variable: existing.variable.clone().filter(|_| sent.variable.is_some()),
+        ..existing.clone()
+    };
+    echo == *sent
 }
 
 fn read_restart(json: JsonObject<'_>) -> Result<RestartPolicy, RequestJsonError> {
