@@ -124,14 +124,17 @@ impl SnapshotWriter {
         head[16..].copy_from_slice(&salt);
         file.write_at(0, &head)?;
 
-        let sealing = SnapshotCipher::new(key, cluster, head);
-        let offset = as_u64(HEAD_BYTES);
-        let name = name.to_owned();
-        let pace = RateLimiter::new(BYTES_PER_SECOND);
-        let piece = 0;
-        let buffer = Vec::new();
-        let flushed = 0;
-        let mut writer = Self { dir, name, file, sealing, offset, piece, buffer, flushed, pace };
+        let mut writer = Self {
+            dir,
+            name: name.to_owned(),
+            file,
+            sealing: SnapshotCipher::new(key, cluster, head),
+            offset: as_u64(HEAD_BYTES),
+            piece: 0,
+            buffer: Vec::new(),
+            flushed: 0,
+            pace: RateLimiter::new(BYTES_PER_SECOND),
+        };
         writer.start_piece();
         Ok(writer)
     }

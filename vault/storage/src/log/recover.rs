@@ -112,8 +112,9 @@ pub(super) fn read(
 
     // Read the last entry from disk if a truncation removed all the entries that were kept in
     // memory.
-    if let (None, Some(last)) =
-        (recovered.entries.back(), tail.last.filter(|_| recovered.first.is_some()))
+    if recovered.entries.is_empty()
+        && recovered.first.is_some()
+        && let Some(last) = tail.last
     {
         recovered.entries = read_entry(dir, key, &tail.index, last)?.into_iter().collect();
     }
@@ -240,7 +241,7 @@ fn open_segment<'a>(
 
     let damaged = |offset| LogError::Damaged { file: name.to_owned(), offset };
     let parsed = parse_segment(key, window.read_at(0, SEGMENT_HEAD).map_err(read_error)?);
-    let (head, segment_key, generation) = parsed.map_err(|error| match error {
+    let (head, key, generation) = parsed.map_err(|error| match error {
         FormatError::Absent | FormatError::Damaged => damaged(0),
         FormatError::Version(found) => LogError::Version { file: name.to_owned(), found },
     })?;
@@ -253,7 +254,7 @@ fn open_segment<'a>(
         return Err(damaged(window.length()));
     }
 
-    let first = window.read_batch(&segment_key, SEGMENT_HEAD).map_err(read_error)?;
+    let first = window.read_batch(&key, SEGMENT_HEAD).map_err(read_error)?;
     let first = first.ok().filter(|batch| batch.counter == 1);
     // A segment is renamed into place only after its opening record is flushed, so an invalid first
     // batch is corruption rather than a torn tail.
@@ -263,9 +264,7 @@ fn open_segment<'a>(
         _ => return Err(damaged(SEGMENT_HEAD)),
     };
 
-    let salt = head.salt;
-    let key = segment_key;
-    Ok(Segment { name, number, salt, generation, key, window, opening, first })
+    Ok(Segment { name, number, salt: head.salt, generation, key, window, opening, first })
 }
 
 fn is_seal(batch: &Batch) -> bool {
@@ -384,13 +383,13 @@ impl<'a> Replay<'a> {
             let is_clean_end = is_absent || previous.is_seal;
             self.stop = Some(classify_end(&mut segment, end, previous.counter, is_clean_end)?);
         }
-        let (offset, length) = last_span;
         if is_newest {
+            let (offset, length) = last_span;
             let bytes = segment.window.read_at(offset, length);
             let bytes = bytes.map_err(|source| io_error("reading", &name, source))?.to_vec();
+            self.tail.unused = (offset == SEGMENT_HEAD).then_some(segment.opening);
             let offset = u64::try_from(offset).expect("sizes fit in 64 bits");
             self.last_batch = LastBatch { offset, bytes };
-            self.tail.unused = (last_span.0 == SEGMENT_HEAD).then_some(segment.opening);
         }
 
         self.tail.index.set_final_size(u64::try_from(end).expect("sizes fit in 64 bits"));

@@ -99,8 +99,6 @@ impl LogWriter {
     pub(super) fn start(setup: WriterSetup) -> Result<Self, LogError> {
         let WriterSetup { dir, key, options, entropy, fault, tail, mark, pulse } = setup;
         let reader = LogReader::new(Arc::clone(&dir), key.clone(), tail.index.clone());
-        let segments = tail.segments.iter().copied().collect();
-        let free = tail.free.clone().into();
 
         let state = OpeningRecord {
             previous: tail.last_number,
@@ -119,8 +117,8 @@ impl LogWriter {
             key,
             options,
             entropy,
-            segments,
-            free,
+            segments: tail.segments.into(),
+            free: tail.free.into(),
             state,
             current: None,
             spare: None,
@@ -143,26 +141,25 @@ impl LogWriter {
         }
 
         let (queue, submissions) = mpsc::channel();
-        let run = move || {
+        let spawned = std::thread::Builder::new().name("log".into()).spawn(move || {
             let result = writer.run(&submissions);
             writer.wait_for_spare();
             let Err(error) = result else { return };
+
             fault(error);
             // Fail all pending and future submissions until the log is dropped.
             for submission in submissions {
                 submission.refuse();
             }
-        };
-
-        let spawned = std::thread::Builder::new().name("log".into()).spawn(run);
+        });
         let thread = spawned.map_err(|source| LogError::Io {
             call: "starting the writer for",
             file: "log".into(),
             source,
         })?;
-        let thread = Some(thread);
+
         let queue = Some(Queue::Thread(queue));
-        Ok(Self { queue, reader, pulse, segments: count, renewal, thread })
+        Ok(Self { queue, reader, pulse, segments: count, renewal, thread: Some(thread) })
     }
 
     pub fn reader(&self) -> LogReader {
