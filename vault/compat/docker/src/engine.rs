@@ -68,10 +68,9 @@ impl Engine {
         let mut response =
             sender.send_request(request).await.map_err(|error| engine_error(&error))?;
 
-        let Some(client) =
-            on_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
-        else {
-            return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()));
+        let client = match on_upgrade {
+            Some(client) if response.status() == StatusCode::SWITCHING_PROTOCOLS => client,
+            _ => return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
         };
 
         let engine = hyper::upgrade::on(&mut response);

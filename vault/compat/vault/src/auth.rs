@@ -118,8 +118,8 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
     }
 
     // `lease` is the former name of `ttl`.
-    let (ttl, lease): (Duration, Duration) =
-        (body.take_or_default("ttl")?, body.take_or_default("lease")?);
+    let ttl: Duration = body.take_or_default("ttl")?;
+    let lease: Duration = body.take_or_default("lease")?;
     let ttl_secs = if ttl.is_zero() { lease } else { ttl }.as_secs();
     let child = v1::CreateSessionRequest {
         ttl_secs,

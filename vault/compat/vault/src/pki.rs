@@ -72,8 +72,8 @@ pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Respons
     request.require(Operation::Write)?;
 
     let body = &mut request.body;
-    let (kind, bits): (String, u32) =
-        (body.take_or_default("key_type")?, body.take_or_default("key_bits")?);
+    let kind: String = body.take_or_default("key_type")?;
+    let bits: u32 = body.take_or_default("key_bits")?;
     let (kind, label) = match (kind.as_str(), bits) {
         ("" | "ec", 0 | 256) => (KeyType::P256, "ec"),
         ("" | "ec", 384) => (KeyType::P384, "ec"),
