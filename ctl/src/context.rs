@@ -6,10 +6,10 @@ use std::{fs, io};
 
 use coffer_core::name::SecretName;
 use coffer_pki::login::is_addr;
+use coffer_shared::private_file::{self, WriteError};
 use serde::{Deserialize, Serialize};
 
 use crate::human::os_error;
-use crate::private_file::{self, WriteError};
 
 /// The built-in context for this machine's daemon.
 pub(crate) const LOCAL: &str = "local";

@@ -1,8 +1,7 @@
 //! Formats times, ages and OS errors the way `docker` does.
 
-use std::io;
-
 use coffer_core::time::Timestamp;
+pub(crate) use coffer_shared::wording::os_error;
 
 pub(crate) const NS_PER_SEC: i64 = 1_000_000_000;
 const DAYS_PER_WEEK: u64 = 7;
@@ -71,17 +70,6 @@ pub(crate) fn object_counts([secrets, configs, volumes, services, nodes]: [u64; 
     counts.push((nodes, "node"));
     let count = |(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     counts.into_iter().map(count).collect::<Vec<_>>().join(", ")
-}
-
-/// Formats an OS error without its code, such as `no such file or directory`.
-pub(crate) fn os_error(error: &io::Error) -> String {
-    let text = error.to_string();
-    let message = text.split(" (os error").next().unwrap_or_default();
-    let mut chars = message.chars();
-    match chars.next() {
-        Some(first) => first.to_lowercase().chain(chars).collect(),
-        None => "unknown error".to_owned(),
-    }
 }
 
 #[cfg(test)]
@@ -158,12 +146,5 @@ mod tests {
     fn pretty_time_has_space_and_zone() {
         let expected = "2026-11-20 20:31:12.518797996 +0000 utc";
         assert_eq!(pretty_time(1_795_206_672_518_797_996), expected);
-    }
-
-    #[test]
-    fn os_error_omits_error_code() {
-        let missing = std::fs::File::open("/nonexistent/file").unwrap_err();
-        assert_eq!(os_error(&missing), "no such file or directory");
-        assert_eq!(os_error(&io::Error::other("Odd")), "odd");
     }
 }

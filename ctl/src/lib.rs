@@ -27,7 +27,6 @@ mod out;
 mod page;
 mod plaintext;
 mod platform;
-mod private_file;
 mod progress;
 mod prompt;
 mod random;

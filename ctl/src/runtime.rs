@@ -20,13 +20,14 @@ use coffer_core::environment::SOCKET;
 use coffer_core::name::ServiceName;
 use coffer_core::placeholder;
 use coffer_core::restarts::docker::UNAVAILABLE;
+use coffer_shared::private_file;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::environment::{decode_variables, variable_name};
-use crate::{out, private_file};
+use crate::out;
 
 const CONFIG: &str = "config.json";
 /// The file in the bundle that holds the environment as Docker knows it.

@@ -9,10 +9,10 @@ use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::login::IssueParams;
 use coffer_pki::pem::pem_to_der;
 use coffer_pki::public::KeyDigest;
+use coffer_shared::private_file::{self, WriteError};
 
 use crate::context::{self, Context, ContextError, ContextName};
 use crate::limits::SESSION_FILE_BYTES_MAX;
-use crate::private_file::{self, WriteError};
 use crate::{clock, human, plaintext, random};
 
 pub(crate) const CA: &str = "ca.pem";

@@ -6,7 +6,6 @@
 
 mod assets;
 mod cluster;
-pub mod dotenv;
 mod error;
 mod guard;
 mod input;
@@ -18,7 +17,6 @@ mod permissions;
 mod screens;
 mod server;
 mod show;
-pub mod wording;
 
 pub use cluster::{Channel, Environment};
 pub use links::Delivery;

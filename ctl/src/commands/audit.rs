@@ -11,6 +11,7 @@ use std::io::{self, ErrorKind, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use coffer_core::limits::PAGE_DEFAULT;
+use coffer_shared::private_file::{self, WriteError};
 
 use crate::args::{AuditArgs, AuditCommand, QueryArgs};
 use crate::client::Client;
@@ -19,7 +20,6 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::lines::LineFormat;
 use crate::page::Page;
-use crate::private_file::{self, WriteError};
 use crate::{clock, out};
 
 /// An error from an audit query.

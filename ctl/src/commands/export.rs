@@ -11,13 +11,14 @@ use age::{Encryptor, Recipient, x25519};
 use coffer_core::environment::Folder;
 use coffer_core::name::Folded;
 use coffer_core::secret::Class;
+use coffer_shared::private_file;
 
 use crate::args::{ExportArgs, ExportCommand};
 use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::NS_PER_SEC;
-use crate::{clock, out, private_file};
+use crate::{clock, out};
 
 /// The tar block size. Entries are padded to whole blocks, and two empty blocks end the archive.
 const BLOCK_BYTES: usize = 512;

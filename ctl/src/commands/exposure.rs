@@ -3,8 +3,8 @@
 mod report;
 mod rotate;
 
-use coffer_console::wording::exposure::holders;
 use coffer_core::words::truncated_list;
+use coffer_shared::wording::exposure::holders;
 
 use crate::args::ListArgs;
 use crate::args::exposure::{ExposureArgs, ExposureCommand, ItemArgs};

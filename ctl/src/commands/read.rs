@@ -10,7 +10,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use coffer_console::dotenv;
 use coffer_core::access::Names;
 use coffer_core::environment::{
     CREDENTIAL, Folder, VALUE_BYTES_MAX, has_dangerous_value, is_dangerous, parse_value,
@@ -20,6 +19,8 @@ use coffer_core::secret::Class;
 use coffer_core::secret::fields::{self, FieldName, FieldsError};
 use coffer_core::words::truncated_list;
 use coffer_proto::v1;
+use coffer_shared::dotenv;
+use coffer_shared::private_file;
 
 use crate::args::{ExecArgs, ReadSecretArgs};
 use crate::client::{Client, ReadSecret};
@@ -27,7 +28,7 @@ use crate::exit::Failure;
 use crate::host::{Host, HostSelection};
 use crate::human::os_error;
 use crate::plaintext::Plaintext;
-use crate::{context, environment, grant, out, private_file};
+use crate::{context, environment, grant, out};
 
 /// The exit codes that shells use for a command that cannot be run or is not found.
 const CODE_CANNOT_RUN: u8 = 126;

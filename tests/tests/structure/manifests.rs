@@ -6,6 +6,7 @@ use crate::tree::{assert_none, read};
 const LAYERS: &[&[&str]] = &[
     &["ctl/init", "pki", "proto", "vault/aead", "vault/ciphers", "vault/memory"],
     &["vault/core"],
+    &["ctl/shared"],
     &["ctl/console", "fusefs", "vault/backup", "vault/http", "vault/os", "vault/service-spec"],
     &[
         "ctl",

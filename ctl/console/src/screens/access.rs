@@ -11,6 +11,7 @@ use axum::extract::State;
 use axum::routing::{get, post};
 use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
+use coffer_shared::wording;
 use futures_util::future::join3;
 use serde::Deserialize;
 
@@ -19,7 +20,6 @@ use crate::error::ConsoleError;
 use crate::input::Query;
 use crate::page::{Page, Section};
 use crate::show::{Badge, Moment, Tone};
-use crate::wording;
 use requests::RequestList;
 pub(super) use who::Readers;
 

@@ -15,6 +15,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::v1;
 use coffer_proto::v1::audit_client::AuditClient;
 use coffer_proto::v1::audit_response::Part;
+use coffer_shared::wording::audit as wording;
 use tonic::{Response, Status};
 
 use crate::cluster::{Channel, Cluster};
@@ -22,7 +23,6 @@ use crate::error::ConsoleError;
 use crate::input::Query;
 use crate::page::{Page, Section};
 use crate::show::{Moment, url};
-use crate::wording::audit as wording;
 use filters::{Filters, LOGS};
 
 const PAGE_SIZE: u16 = 50;

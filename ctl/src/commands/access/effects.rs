@@ -1,6 +1,6 @@
 //! Text and JSON formatting of gained and lost permissions.
 
-use coffer_console::wording::access::{format_permission, format_sample, objects};
+use coffer_shared::wording::access::{format_permission, format_sample, objects};
 
 use serde_json::{Value, json};
 

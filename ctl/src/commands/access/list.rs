@@ -1,9 +1,9 @@
 //! `coffer access ls`, `inspect` and `who`. The managers limit the results to what the caller can
 //! see.
 
-use coffer_console::wording::access::{status, via};
 use coffer_core::access::SubjectName;
 use coffer_proto::v1::WhoResponse;
+use coffer_shared::wording::access::{status, via};
 use serde_json::{Value, json};
 
 use super::display;

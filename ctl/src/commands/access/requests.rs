@@ -2,10 +2,10 @@
 
 use std::io::{self, IsTerminal as _};
 
-use coffer_console::wording::access::additions;
 use coffer_core::access::Verdict;
 use coffer_core::id::ObjectId;
 use coffer_core::time::format_duration;
+use coffer_shared::wording::access::additions;
 
 use super::{AccessError, display};
 use crate::args::{ListArgs, RequestArgs, RequestCommand};

@@ -1,8 +1,8 @@
 //! Formats an audit record as a table row or as `--format` fields. Records of API calls and of file
 //! opens use the same layout.
 
-use coffer_console::wording::audit::{has_no_caller, is_remote, notes, objects, outcome, service};
-pub(super) use coffer_console::wording::audit::{host, who};
+use coffer_shared::wording::audit::{has_no_caller, is_remote, notes, objects, outcome, service};
+pub(super) use coffer_shared::wording::audit::{host, who};
 use serde_json::{Value, json};
 
 use crate::client::audit::AuditRecord;
@@ -133,8 +133,8 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use coffer_console::wording::audit::REMOTE_UID;
     use coffer_proto::v1::AuditObject;
+    use coffer_shared::wording::audit::REMOTE_UID;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::private_file::WriteError;
+use coffer_shared::private_file::WriteError;
 
 const CERTIFICATE: &str = "cert.pem";
 /// The files and their modes, in the order in which they are installed.

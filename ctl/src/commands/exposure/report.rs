@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use coffer_console::wording::exposure::{closure, holders, versions};
 use coffer_core::words::{quoted, truncated_list};
 use coffer_proto::v1::ExposureSignature;
+use coffer_shared::wording::exposure::{closure, holders, versions};
 use serde::Serialize;
 
 use super::NAMES_SHOWN;

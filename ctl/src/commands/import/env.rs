@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use coffer_console::dotenv::{self, Content, DotenvError, Variable};
 use coffer_core::environment::{Folder, is_dangerous, parse_value, variable_for};
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::Class;
 use coffer_core::words::{quoted, truncated_list};
+use coffer_shared::dotenv::{self, Content, DotenvError, Variable};
 use zeroize::Zeroizing;
 
 use super::compose::DEFAULT_FILES;

@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal as _};
 use coffer_core::access::Names;
 use coffer_core::environment::{FOLDERS_MAX, Folder};
 use coffer_core::words::quoted;
+use coffer_shared::private_file;
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -16,7 +17,7 @@ use serde::Deserialize;
 use crate::commands::secret::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::{context, out, plaintext, private_file};
+use crate::{context, out, plaintext};
 
 const FILE: &str = ".coffer.yml";
 const FILE_BYTES_MAX: usize = 64 << 10;

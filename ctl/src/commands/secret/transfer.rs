@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use coffer_console::wording::access::transfer_effects;
 use coffer_core::environment::Folder;
 use coffer_core::state::Transfer;
 use coffer_proto::api;
 use coffer_proto::v1::{TransferPlan, TransferRequest};
+use coffer_shared::wording::access::transfer_effects;
 
 use super::batch::Batch;
 use super::{confirm, folder};

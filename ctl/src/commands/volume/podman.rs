@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use coffer_core::restarts::docker::{DRIVER, PODMAN_DRIVER_SOCKET, PODMAN_SOCKET};
 use coffer_http::unix::UnixClient;
+use coffer_shared::private_file::WriteError;
 use hyper::Method;
 use serde_json::json;
 
@@ -15,7 +16,6 @@ use crate::commands::secret::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
-use crate::private_file::WriteError;
 
 const SETTINGS: &str = "/etc/containers/containers.conf.d/coffer.conf";
 const QUESTION: &str = "this changes Podman's settings";

@@ -11,6 +11,7 @@ use std::{fs, io};
 use coffer_core::environment::{RUNTIME, SOCKET};
 use coffer_core::words::quoted;
 use coffer_http::unix::{LocalError, UnixClient};
+use coffer_shared::private_file::WriteError;
 use hyper::Method;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Map, Value, json};
@@ -23,7 +24,6 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::out;
-use crate::private_file::WriteError;
 
 /// The first argument with which `coffer` acts as the runtime.
 pub(crate) const RUNTIME_COMMAND: &str = "oci-runtime";

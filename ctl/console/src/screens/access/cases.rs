@@ -8,6 +8,7 @@ use coffer_core::words::quoted;
 use coffer_proto::v1;
 use coffer_proto::v1::change_case_request::Change;
 use coffer_proto::v1::policy_client::PolicyClient;
+use coffer_shared::wording::exposure as wording;
 use futures_util::future::try_join;
 use serde::Deserialize;
 use tonic::Status;
@@ -20,7 +21,6 @@ use crate::page::{Page, Section};
 use crate::permissions::Permissions;
 use crate::screens::rollout::examples;
 use crate::show::{self, Moment, Tone};
-use crate::wording::exposure as wording;
 
 const ITEMS_PER_PAGE: usize = 200;
 

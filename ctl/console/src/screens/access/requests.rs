@@ -10,6 +10,7 @@ use coffer_core::words::quoted;
 use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
 use coffer_proto::v1::requests_client::RequestsClient;
+use coffer_shared::wording;
 use futures_util::future::try_join;
 use serde::Deserialize;
 use tonic::Status;
@@ -20,7 +21,6 @@ use crate::error::ConsoleError;
 use crate::input::{Form, Query};
 use crate::page::{Page, Section};
 use crate::show::{Badge, Moment, Tone, url};
-use crate::wording;
 
 #[derive(Deserialize)]
 pub(super) struct Selection {

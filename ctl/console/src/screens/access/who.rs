@@ -6,6 +6,7 @@ use axum::extract::State;
 use coffer_core::access::{Kind, Verb};
 use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
+use coffer_shared::wording;
 use serde::Deserialize;
 
 use crate::cluster::{Cluster, call};
@@ -13,7 +14,6 @@ use crate::error::ConsoleError;
 use crate::input::Query;
 use crate::page::{Page, Section};
 use crate::show::{Moment, url};
-use crate::wording;
 
 const READERS_SHOWN: usize = 6;
 const HOLDERS_SHOWN: usize = 500;

@@ -2,8 +2,7 @@
 
 use coffer_core::words::truncated_list;
 use coffer_proto::v1::{AuditObject, AuditRecord};
-
-use crate::wording::audit as wording;
+use coffer_shared::wording::audit as wording;
 
 const OBJECTS_SHOWN: usize = 3;
 

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::name::SecretName;
+use coffer_shared::dotenv::{self, Variable};
 
 use super::{Pairs, SECRETS_MAX, parse_folder, values_of};
-use crate::dotenv::{self, Variable};
 use crate::error::ConsoleError;
 use crate::screens::secret::normalize_secret;
 

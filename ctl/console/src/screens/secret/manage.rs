@@ -8,6 +8,7 @@ use coffer_core::time::{Timestamp, format_duration};
 use coffer_core::words::truncated_list;
 use coffer_proto::v1;
 use coffer_proto::v1::secrets_client::SecretsClient;
+use coffer_shared::wording::access::transfer_effects;
 use futures_util::future::try_join;
 use serde::Deserialize;
 use tonic::Status;
@@ -18,7 +19,6 @@ use crate::error::ConsoleError;
 use crate::input::{Form, Query};
 use crate::permissions::Permissions;
 use crate::screens::folder::{self, Batch};
-use crate::wording::access::transfer_effects;
 
 const NAMES_SHOWN: usize = 10;
 

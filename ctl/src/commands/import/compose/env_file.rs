@@ -6,13 +6,13 @@ use std::ops::Range;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 
-use coffer_console::dotenv::{self, Content, Variable};
 use coffer_core::placeholder;
+use coffer_shared::dotenv::{self, Content, Variable};
+use coffer_shared::private_file::{self, WriteError};
 use zeroize::Zeroizing;
 
 use crate::commands::import::env;
 use crate::exit::Failure;
-use crate::private_file::{self, WriteError};
 
 pub(super) const DOTENV: &str = ".env";
 

@@ -10,6 +10,7 @@ use std::process::Command;
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::placeholder;
 use coffer_core::words::truncated_list;
+use coffer_shared::private_file::WriteError;
 use zeroize::Zeroizing;
 
 use super::env_file::{self, DOTENV, replace_value};
@@ -23,7 +24,6 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 use crate::platform::{LinuxOnly, require_linux};
-use crate::private_file::WriteError;
 
 pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), Failure> {
     require_linux(LinuxOnly::Compose)?;

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coffer_console::dotenv::Content;
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::name::SecretName;
 use coffer_core::placeholder::{self, Tag};
+use coffer_shared::dotenv::Content;
 use serde_json::Value;
 
 use super::config;

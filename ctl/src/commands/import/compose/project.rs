@@ -6,9 +6,9 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{self, Path, PathBuf};
 
-use coffer_console::dotenv;
 use coffer_core::placeholder;
 use coffer_core::words::quoted;
+use coffer_shared::dotenv;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 

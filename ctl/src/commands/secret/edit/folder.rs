@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 
-use coffer_console::dotenv;
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::name::SecretName;
 use coffer_core::secret::Class;
+use coffer_shared::dotenv;
 use zeroize::Zeroizing;
 
 use super::{Draft, run_editor, secret};

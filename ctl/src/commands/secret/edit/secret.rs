@@ -7,6 +7,7 @@ use std::process::Command;
 
 use coffer_core::secret::{Class, fields};
 use coffer_core::words::quoted;
+use coffer_shared::private_file;
 
 use super::{Draft, EditError, MEMORY, run_editor, store};
 use crate::client::{CallError, Client, RejectionKind};
@@ -15,7 +16,7 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::plaintext::Plaintext;
 use crate::platform::{LinuxOnly, require_linux};
-use crate::{context, out, private_file};
+use crate::{context, out};
 
 /// Edits a secret and prints its new version number.
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {

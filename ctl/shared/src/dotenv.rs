@@ -41,7 +41,7 @@ pub fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
 
 /// Parses one variable at a time. After an invalid name it goes on with the next line, but an
 /// unterminated quote ends the file.
-pub(crate) fn statements(text: &str) -> impl Iterator<Item = Result<Variable, DotenvError>> {
+pub fn statements(text: &str) -> impl Iterator<Item = Result<Variable, DotenvError>> {
     let length = text.len();
     let mut rest = Cursor { text: text.strip_prefix('\u{feff}').unwrap_or(text), line: 1, length };
     std::iter::from_fn(move || rest.find_statement().then(|| rest.take_variable()))
