@@ -1,9 +1,10 @@
 //! Task environment variables, from flags and env files.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
+
+use coffer_shared::variables::variable_name;
 
 use crate::human::os_error;
 use crate::limits::ENV_FILE_BYTES_MAX;
@@ -79,18 +80,6 @@ pub(crate) fn resolve(
         env.extend(value.map(|value| format!("{name}={value}")));
     }
     env
-}
-
-/// Returns the part before the `=`.
-pub(crate) fn variable_name(entry: &str) -> &str {
-    entry.split('=').next().unwrap_or_default()
-}
-
-/// Decodes a volume's variables from `cofferd`. Returns `None` if it is not meant for variables.
-pub(crate) fn decode_variables(json: &[u8]) -> Result<Option<BTreeMap<String, String>>, String> {
-    // The parser's own error could quote a value.
-    serde_json::from_slice(json)
-        .unwrap_or_else(|_| Err("the variables from cofferd are incomplete".to_owned()))
 }
 
 /// Looks up a variable in this process's environment.

@@ -30,8 +30,6 @@ mod platform;
 mod progress;
 mod prompt;
 mod random;
-#[cfg(target_os = "linux")]
-mod runtime;
 mod session;
 mod signals;
 mod table;
@@ -48,7 +46,9 @@ pub fn main() -> ExitCode {
         .nth(1)
         .is_some_and(|word| word == commands::volume::setup::RUNTIME_COMMAND)
     {
-        return runtime::main(&std::env::args_os().skip(2).collect::<Vec<_>>());
+        let args: Vec<_> = std::env::args_os().skip(2).collect();
+        out::error_line(coffer_oci_runtime::exec(&args));
+        return ExitCode::FAILURE;
     }
     let (command, choice) = match args::parse(std::env::args_os()) {
         Ok(parsed) => parsed,

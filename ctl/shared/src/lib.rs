@@ -3,4 +3,5 @@
 
 pub mod dotenv;
 pub mod private_file;
+pub mod variables;
 pub mod wording;

@@ -19,8 +19,8 @@ use coffer_core::secret::Class;
 use coffer_core::secret::fields::{self, FieldName, FieldsError};
 use coffer_core::words::truncated_list;
 use coffer_proto::v1;
-use coffer_shared::dotenv;
-use coffer_shared::private_file;
+use coffer_shared::variables::decode_variables;
+use coffer_shared::{dotenv, private_file};
 
 use crate::args::{ExecArgs, ReadSecretArgs};
 use crate::client::{Client, ReadSecret};
@@ -28,7 +28,7 @@ use crate::exit::Failure;
 use crate::host::{Host, HostSelection};
 use crate::human::os_error;
 use crate::plaintext::Plaintext;
-use crate::{context, environment, grant, out};
+use crate::{context, grant, out};
 
 /// The exit codes that shells use for a command that cannot be run or is not found.
 const CODE_CANNOT_RUN: u8 = 126;
@@ -148,7 +148,7 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
     if args.systemd {
         let json = context::env_dir("CREDENTIALS_DIRECTORY")
             .and_then(|dir| std::fs::read(dir.join(CREDENTIAL)).ok());
-        let variables = environment::decode_variables(&json.ok_or(DeliveryError::NoCredential)?);
+        let variables = decode_variables(&json.ok_or(DeliveryError::NoCredential)?);
         command.envs(variables.map_err(Failure::new)?.unwrap_or_default());
     } else {
         let variables = fetch_variables(&selection.host()?, &args, &overrides).await?;

@@ -7,7 +7,15 @@ const LAYERS: &[&[&str]] = &[
     &["ctl/init", "pki", "proto", "vault/aead", "vault/ciphers", "vault/memory"],
     &["vault/core"],
     &["ctl/shared"],
-    &["ctl/console", "fusefs", "vault/backup", "vault/http", "vault/os", "vault/service-spec"],
+    &[
+        "ctl/console",
+        "ctl/oci-runtime",
+        "fusefs",
+        "vault/backup",
+        "vault/http",
+        "vault/os",
+        "vault/service-spec",
+    ],
     &[
         "ctl",
         "vault/acme",

@@ -11,6 +11,7 @@ use coffer_core::service::{
     Follow, Grant, LaunchSettings, Placement, ServiceSpec, TaskSpec, random_service_name,
 };
 use coffer_proto::v1;
+use coffer_shared::variables::variable_name;
 
 use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
 use crate::client::{CallError, Client, RejectionKind};
@@ -18,7 +19,7 @@ use crate::commands::converge;
 use crate::commands::following;
 use crate::commands::if_missing::{Existing, compare_specs, found};
 use crate::commands::service::error::ServiceError;
-use crate::environment::{self, variable_name};
+use crate::environment;
 use crate::exit::Failure;
 use crate::grant::{self, GrantRequest};
 use crate::host::Host;

@@ -12,7 +12,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,13 +21,11 @@ use coffer_core::name::ServiceName;
 use coffer_core::placeholder;
 use coffer_core::restarts::docker::UNAVAILABLE;
 use coffer_shared::private_file;
+use coffer_shared::variables::{decode_variables, variable_name};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-
-use crate::environment::{decode_variables, variable_name};
-use crate::out;
 
 const CONFIG: &str = "config.json";
 /// The file in the bundle that holds the environment as Docker knows it.
@@ -43,7 +41,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Values = BTreeMap<String, String>;
 
-pub(crate) fn main(args: &[OsString]) -> ExitCode {
+/// Replaces this process with runc. If that fails, logs the error for the engine, and returns it.
+pub fn exec(args: &[OsString]) -> String {
     // Unlike a limit on core dumps, this is not inherited by the container.
     set_dumpable_behavior(DumpableBehavior::NotDumpable).ok();
     let message = format!("coffer: {}", become_runc(args));
@@ -53,8 +52,7 @@ pub(crate) fn main(args: &[OsString]) -> ExitCode {
         log.and_then(|mut log| writeln!(log, "{}", json!({ "level": "error", "msg": message })))
             .ok();
     }
-    out::error_line(message);
-    ExitCode::FAILURE
+    message
 }
 
 fn become_runc(args: &[OsString]) -> io::Error {
