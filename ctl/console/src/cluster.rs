@@ -9,9 +9,9 @@ use tokio::time::timeout;
 pub use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::changes::Changes;
 use crate::error::ConsoleError;
 use crate::monitor::Monitor;
-use crate::screens::Changes;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -5,6 +5,7 @@
 //! every link is relative.
 
 mod assets;
+mod changes;
 mod cluster;
 mod error;
 mod guard;

@@ -12,7 +12,6 @@ mod services;
 
 use axum::Router;
 
-pub(crate) use self::folder::Changes;
 use crate::cluster::Cluster;
 
 pub(crate) fn routes() -> Router<Cluster> {

@@ -18,7 +18,6 @@ use coffer_proto::v1;
 use coffer_proto::v1::secrets_client::SecretsClient;
 
 pub(super) use self::batch::Batch;
-pub(crate) use self::change::Changes;
 pub(super) use self::table::page as table;
 use super::secret::incomplete;
 use crate::cluster::{Cluster, call};

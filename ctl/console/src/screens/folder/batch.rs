@@ -9,8 +9,8 @@ use coffer_proto::v1::volumes_client::VolumesClient;
 use futures_util::future::join_all;
 use tonic::Status;
 
-use super::change::{Change, Step};
 use super::look_up;
+use crate::changes::{Change, Step};
 use crate::cluster::{Cluster, call};
 use crate::error::ConsoleError;
 

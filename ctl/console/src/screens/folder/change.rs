@@ -1,7 +1,6 @@
 //! A change that this console has saved: its progress, and the button that undoes it.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
@@ -12,12 +11,12 @@ use coffer_proto::v1::volumes_client::VolumesClient;
 use coffer_proto::v1::{self, ChangeState};
 use futures_util::future::{join, try_join_all};
 use futures_util::{StreamExt as _, stream};
-use parking_lot::Mutex;
 use serde::Deserialize;
 use tonic::Status;
 
 use super::batch::{Batch, inspect_volumes, name_of};
 use super::{Secrets, look_up};
+use crate::changes::{Change, Step, address};
 use crate::cluster::{Cluster, call};
 use crate::error::ConsoleError;
 use crate::input::{Form, Query};
@@ -26,32 +25,7 @@ use crate::page::{Page, Section};
 use crate::screens::services::{BACKLOG_MAX, ROWS_MAX, state_badge};
 use crate::show::{Badge, Moment, Tone, count_of, url};
 
-const CHANGES_MAX: usize = 64;
 const NAMES_SHOWN: usize = 5;
-
-/// The latest changes with their numbers, newest first. They hold no values.
-#[derive(Default)]
-pub(crate) struct Changes(Mutex<VecDeque<(u64, Arc<Change>)>>);
-
-pub(super) struct Change {
-    pub(super) folder: String,
-    pub(super) saved_at: i64,
-    pub(super) steps: Vec<Step>,
-    /// The IDs of the volumes to watch.
-    pub(super) volumes: Vec<String>,
-    /// The names of the other volumes and services that it affects.
-    pub(super) others: Vec<String>,
-    pub(super) warnings: Vec<String>,
-    /// Whether its two steps are the old and the new name of one secret.
-    pub(super) is_rename: bool,
-}
-
-/// A secret's current version before and after a change, if it existed then.
-pub(super) struct Step {
-    pub(super) name: String,
-    pub(super) before: Option<u32>,
-    pub(super) after: Option<u32>,
-}
 
 #[derive(Deserialize)]
 pub(super) struct Selection {
@@ -96,47 +70,7 @@ impl ChangePage<'_> {
     }
 }
 
-impl Changes {
-    /// Remembers a change, and returns the address of its page.
-    pub(super) fn add(&self, change: Change) -> String {
-        let mut changes = self.0.lock();
-        let number = changes.front().map_or(1, |(newest, _)| newest + 1);
-        changes.push_front((number, Arc::new(change)));
-        changes.truncate(CHANGES_MAX);
-        address(number)
-    }
-
-    pub(super) fn last_in(&self, folder: &str) -> Option<String> {
-        self.numbers_in(folder).first().copied().map(address)
-    }
-
-    /// Returns the changes to a folder, newest first.
-    fn numbers_in(&self, folder: &str) -> Vec<u64> {
-        let changes = self.0.lock();
-        let matching = changes.iter().filter(|(_, change)| {
-            change.folder == folder || change.folders().any(|changed| changed == folder)
-        });
-        matching.map(|(number, _)| *number).collect()
-    }
-
-    fn get(&self, number: u64) -> Result<Arc<Change>, ConsoleError> {
-        let change = self.0.lock().iter().find(|entry| entry.0 == number).cloned();
-        let text = format!("The console remembers only its last {CHANGES_MAX} changes.");
-        Ok(change.ok_or_else(|| Status::not_found(text))?.1)
-    }
-}
-
-fn address(number: u64) -> String {
-    format!("change?number={number}")
-}
-
 impl Change {
-    /// Returns the folder of each step. They differ only if a secret was moved.
-    fn folders(&self) -> impl Iterator<Item = String> {
-        let subfolders = self.steps.iter().map(|step| step.name.trim_end_matches(|c| c != '/'));
-        subfolders.map(|subfolder| format!("{}{subfolder}", self.folder))
-    }
-
     /// Returns the old and the new name, if this is a rename.
     fn rename(&self) -> Option<[&str; 2]> {
         let name = |existed| self.steps.iter().find(|step| step.before.is_some() == existed);
