@@ -39,7 +39,7 @@ use coffer_pki::token::RootDigest;
 use coffer_proto::client::{self, Method};
 use coffer_proto::codec::{Decode, Encode};
 use coffer_proto::v1::{self, AwaitLockResponse, InitResponse, JoinTokensResponse, KeyStatus};
-use coffer_proto::{Reply, api};
+use coffer_proto::{ErrorReason, Reply, api};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
@@ -107,7 +107,7 @@ pub(crate) enum CallError {
     #[error("{0}")]
     LoggedOut(#[source] LoginRequired),
     #[error("{message}")]
-    Refused { message: String, refusal: RejectionKind },
+    Refused { message: String, refusal: RejectionKind, reason: Option<ErrorReason> },
     #[error(
         "the request is {bytes} bytes, but the limit is {REQUEST_BYTES_MAX} (4 MiB); nothing was sent. Split the values across several commands"
     )]
@@ -423,7 +423,7 @@ fn call_error_from_status(host: &Host, status: &Status) -> CallError {
         Code::Unavailable => RejectionKind::Unavailable,
         _ => RejectionKind::Other,
     };
-    CallError::Refused { message, refusal }
+    CallError::Refused { message, refusal, reason: ErrorReason::of(status) }
 }
 
 /// Reports the root cause of a transport error, since the outer layers add no information.

@@ -7,7 +7,10 @@ mod accessors;
 pub mod bound;
 pub mod client;
 pub mod codec;
+mod reason;
 pub mod server;
+
+pub use reason::ErrorReason;
 
 /// The result of a gRPC call.
 pub type Reply<T> = Result<tonic::Response<T>, tonic::Status>;

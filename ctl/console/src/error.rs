@@ -5,6 +5,7 @@ use std::error::Error as _;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use coffer_proto::ErrorReason;
 use tonic::{Code, Status};
 
 use crate::page::{Page, Section};
@@ -16,6 +17,7 @@ pub(crate) struct ConsoleError {
     pub(crate) status: StatusCode,
     pub(crate) title: &'static str,
     pub(crate) message: String,
+    reason: Option<ErrorReason>,
 }
 
 impl askama::filters::HtmlSafe for ConsoleError {}
@@ -27,8 +29,7 @@ impl ConsoleError {
 
     /// Rewords a failed version check, for which the cluster uses Docker's message.
     pub(crate) fn explain_conflict(self, noun: &str) -> Self {
-        let phrases = ["update out of sequence", "someone else changed"];
-        if !phrases.iter().any(|phrase| self.message.contains(phrase)) {
+        if self.reason != Some(ErrorReason::Conflict) {
             return self;
         }
         let text =
@@ -68,7 +69,7 @@ impl From<Status> for ConsoleError {
             Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, "Limit reached"),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "Cluster unavailable"),
         };
-        Self { status, title, message: error.message().to_owned() }
+        Self { status, title, message: error.message().to_owned(), reason: ErrorReason::of(&error) }
     }
 }
 

@@ -76,7 +76,8 @@ impl Client {
     /// Reads one secret, given as `NAME` or `NAME@VERSION`.
     pub(crate) async fn read_secret(&self, reference: &str) -> Result<ReadSecret, CallError> {
         let mut result = self.read_batch(&[reference.to_owned()]).await;
-        if let Err(CallError::Refused { message, refusal: RejectionKind::NotFound }) = &mut result
+        if let Err(CallError::Refused { message, refusal: RejectionKind::NotFound, .. }) =
+            &mut result
             && grant::split_version(reference)
                 .is_some_and(|(name, version)| name.contains('/') && version != "current")
         {

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Read};
 
-use coffer_core::state::command::Refusal;
+use coffer_proto::ErrorReason;
 use coffer_proto::api;
 use coffer_proto::v1::{
     Availability, InitRequest, InitResponse, JoinRequest, LeaveRequest, NodeRole, ProbedManager,
@@ -86,8 +86,7 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
     };
     let result = client.init(request, &settings).await;
     if volumes
-        && let Err(CallError::Refused { message, .. }) = &result
-        && *message == Refusal::ClusterExists.to_string()
+        && let Err(CallError::Refused { reason: Some(ErrorReason::ClusterExists), .. }) = &result
     {
         return Err(Failure::new(format_args!(
             "this node is already in a cluster. If volumes are off, {DRIVER_HINT}"

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use coffer_pki::login::{LoginLine, LoginLineError, code_text, is_addr};
 use coffer_pki::token::RootDigest;
-use coffer_proto::{api, v1};
+use coffer_proto::{ErrorReason, api, v1};
 use zeroize::Zeroizing;
 
 use crate::args::LoginArgs;
@@ -287,9 +287,7 @@ fn ssh_key(context: &Context, path: Option<&Path>) -> Result<PathBuf, Failure> {
 
 fn explain_login_error(error: CallError, key: &Path) -> Failure {
     match error {
-        CallError::Refused { refusal: RejectionKind::Permission, ref message }
-            if message.contains("SSH") =>
-        {
+        CallError::Refused { reason: Some(ErrorReason::SshKeyRejected), .. } => {
             Failure::from(error).with_note(format_args!(
                 "The SSH key was {}; pass '--key FILE' to use a different one.",
                 key.display()

@@ -25,6 +25,7 @@ const EDGES: &[&str] = &[
     "vault/backup/",
     "vault/compat/",
     "vault/manager/src/client/",
+    "vault/manager/src/status.rs",
     "vault/raft/src/codec.rs",
     "vault/raft/src/codec/",
     "vault/raft/src/machine.rs",

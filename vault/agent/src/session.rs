@@ -5,6 +5,7 @@ use std::time::Duration;
 use coffer_core::limits::{ASSIGNMENT_BYTES_MAX, MANAGERS_LISTED_MAX, NODE_MESSAGE_BYTES_MAX};
 use coffer_core::node::{Availability, Role, WorkerDescription};
 use coffer_core::time::Timestamp;
+use coffer_proto::ErrorReason;
 use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use coffer_proto::swarmkit::{self, node_spec};
 use coffer_storage::worker::Peer;
@@ -77,6 +78,11 @@ pub async fn begin(
     let first = stream.message().await?.ok_or_else(session_ended_error)?;
     let session = Session { client, id: first.session_id.clone() };
     Ok((session, SessionUpdates(stream), parse_update(first)?))
+}
+
+/// Returns whether a manager refused a call because `node rm` has removed this node.
+pub(crate) fn is_node_removed(status: &Status) -> bool {
+    ErrorReason::of(status) == Some(ErrorReason::NodeRemoved)
 }
 
 fn session_ended_error() -> Status {

@@ -49,9 +49,6 @@ pub use assigned::WorkerAssignments;
 pub use coffer_storage::worker::WorkerAddresses;
 pub use session::{LoopExit, WorkerControl, WorkerInfo, maintain_session};
 
-/// The end of the error with which a manager tells a node that `node rm` has removed it.
-pub const NODE_REMOVED: &str = "it was removed from the cluster";
-
 /// The initial and maximum intervals between refreshes of the manager list.
 const MANAGER_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const MANAGER_REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30);

@@ -47,9 +47,11 @@ pub fn code_of(refusal: &Refusal) -> Code {
         Refusal::RootOnly { .. } => Code::PermissionDenied,
         Refusal::Access(refusal) => match refusal.kind {
             RefusalKind::Unauthenticated => Code::Unauthenticated,
-            RefusalKind::Denied => Code::PermissionDenied,
+            RefusalKind::Denied | RefusalKind::UnknownSshKey | RefusalKind::OutsideProfile => {
+                Code::PermissionDenied
+            }
             RefusalKind::NotFound => Code::NotFound,
-            RefusalKind::Invalid => Code::InvalidArgument,
+            RefusalKind::Invalid | RefusalKind::Conflict => Code::InvalidArgument,
             RefusalKind::Full => Code::ResourceExhausted,
         },
         Refusal::Ambiguous { .. }

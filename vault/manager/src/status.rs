@@ -1,8 +1,11 @@
 //! Converts a manager's errors to gRPC statuses.
 
 use coffer_audit::code_of;
+use coffer_core::access::RefusalKind;
+use coffer_core::cluster::root::RootRefusal;
 use coffer_core::state::command::{ObjectKind, Refusal};
 use coffer_os::error_chain::chain;
+use coffer_proto::ErrorReason;
 use coffer_raft::ProposeError;
 use tonic::{Code, Status};
 
@@ -21,7 +24,21 @@ pub fn refusal_status(refusal: &Refusal) -> Status {
         }
         _ => refusal.to_string(),
     };
-    Status::new(code, text)
+
+    let reason = match refusal {
+        Refusal::ClusterExists => ErrorReason::ClusterExists,
+        Refusal::OutOfSequence => ErrorReason::Conflict,
+        Refusal::VersionNeeded { .. } => ErrorReason::VersionNeeded,
+        Refusal::Root(RootRefusal::Running) => ErrorReason::RootRotationRunning,
+        Refusal::Access(access) => match access.kind {
+            RefusalKind::Conflict => ErrorReason::Conflict,
+            RefusalKind::UnknownSshKey => ErrorReason::SshKeyRejected,
+            RefusalKind::OutsideProfile => ErrorReason::OutsideProfile,
+            _ => return Status::new(code, text),
+        },
+        _ => return Status::new(code, text),
+    };
+    reason.attach(Status::new(code, text))
 }
 
 impl From<TimeError> for Status {
@@ -38,8 +55,10 @@ impl From<TimeError> for Status {
 
 fn propose_status(error: &ProposeError) -> Status {
     let code = match error {
-        ProposeError::NoLeader
-        | ProposeError::Busy
+        ProposeError::NoLeader => {
+            return ErrorReason::NoLeader.attach(Status::unavailable(error.to_string()));
+        }
+        ProposeError::Busy
         | ProposeError::Conflict
         | ProposeError::Stopped
         | ProposeError::DiskHangs { .. }

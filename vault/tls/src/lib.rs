@@ -39,7 +39,7 @@ pub use coffer_ciphers::provider;
 pub use dial::{PresentedChain, dial_lazily, dial_once, dial_with_chain, is_trusted_by_server};
 pub use dialer::{Dialer, Lane};
 pub use peer_link::{PEER_LINK, proven_key};
-pub use verifier::UNKNOWN_KEY;
+pub use verifier::is_unknown_key;
 
 /// The ALPN protocol for gRPC, which uses HTTP/2.
 const ALPN: &[u8] = b"h2";

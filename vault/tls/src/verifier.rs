@@ -128,8 +128,15 @@ impl ServerCertVerifier for PeerVerifier {
     verifies_signatures!();
 }
 
-/// The error message for a manager with a valid certificate but an unknown key.
-pub const UNKNOWN_KEY: &str = "the manager at that address has an unknown key";
+/// Returns the error for a manager with a valid certificate but an unknown key.
+fn unknown_key_error() -> Error {
+    Error::General("the manager at that address has an unknown key".to_owned())
+}
+
+/// Returns whether a handshake failed because the manager has an unknown key.
+pub fn is_unknown_key(error: &std::io::Error) -> bool {
+    error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) == Some(&unknown_key_error())
+}
 
 /// A verifier that only accepts managers with known keys.
 #[derive(Debug)]
@@ -150,11 +157,7 @@ impl ServerCertVerifier for PinnedKeyVerifier {
         let verified =
             self.verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
         let claim = Claim::from_der(end_entity).map_err(certificate_error)?;
-        if self.keys.contains(&claim.key) {
-            Ok(verified)
-        } else {
-            Err(Error::General(UNKNOWN_KEY.to_owned()))
-        }
+        if self.keys.contains(&claim.key) { Ok(verified) } else { Err(unknown_key_error()) }
     }
 
     verifies_signatures!();

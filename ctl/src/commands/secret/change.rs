@@ -7,7 +7,7 @@ use std::num::{NonZeroU8, NonZeroU32};
 use std::time::Duration;
 
 use coffer_core::secret::Class;
-use coffer_proto::{api, v1};
+use coffer_proto::{ErrorReason, api, v1};
 
 use super::wait::{self, Goal};
 use super::{SecretError, confirm, expiry, schedule};
@@ -82,9 +82,7 @@ pub(super) async fn roll_back(
     let may_ask = to.is_empty() && std::io::stdin().is_terminal();
     let steps = match client.rollback_secrets(class, references, to, force).await {
         // The managers ask for `--to` whenever a retry could go back two steps.
-        Err(error @ CallError::Refused { .. })
-            if may_ask && error.to_string().contains("rollback --to") =>
-        {
+        Err(CallError::Refused { reason: Some(ErrorReason::VersionNeeded), .. }) if may_ask => {
             let to = confirm_targets(host, &client, class, references).await?;
             client.rollback_secrets(class, references, to, force).await?
         }

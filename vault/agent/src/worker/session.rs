@@ -14,7 +14,7 @@ use coffer_core::time::Timestamp;
 use coffer_manager::client::certificate::ANY_MANAGER;
 use coffer_os::entropy;
 use coffer_storage::worker::Peer;
-use coffer_tls::{UNKNOWN_KEY, dial_with_chain, is_trusted_by_server};
+use coffer_tls::{dial_with_chain, is_trusted_by_server, is_unknown_key};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
@@ -69,7 +69,7 @@ enum SessionOutcome {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionError {
     #[error("cannot reach {addr}: {text}")]
-    Dial { addr: String, text: String },
+    Dial { addr: String, text: String, is_unknown_key: bool },
     #[error("the manager closed the connection without a handshake, so it is probably overloaded")]
     Overloaded,
     /// The connection closed before the manager said anything.
@@ -116,8 +116,7 @@ impl WorkerInfo {
 
 impl Worker {
     fn withdraw_if_removed(&self, error: &SessionError) {
-        if matches!(error, SessionError::Refused(status) if status.message().ends_with(super::NODE_REMOVED))
-        {
+        if matches!(error, SessionError::Refused(status) if session::is_node_removed(status)) {
             self.assigned.withdraw();
         }
     }
@@ -127,7 +126,7 @@ impl SessionError {
     /// Returns whether the manager presented an unknown key, because it is new or has rotated its
     /// key.
     fn is_unknown_key(&self) -> bool {
-        matches!(self, Self::Dial { text, .. } if text.ends_with(UNKNOWN_KEY))
+        matches!(self, Self::Dial { is_unknown_key: true, .. })
     }
 
     /// Returns the shortest pause before the next attempt.
@@ -494,6 +493,7 @@ async fn dial(worker: &Worker, addr: &str, name: &'static str) -> Result<Channel
         Err(error) => Err(SessionError::Dial {
             addr: addr.to_owned(),
             text: coffer_os::error_chain::chain(&error),
+            is_unknown_key: is_unknown_key(&error),
         }),
     }
 }

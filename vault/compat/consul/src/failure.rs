@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use coffer_proto::ErrorReason;
 use tonic::{Code, Status};
 
 use crate::response;
@@ -42,7 +43,7 @@ impl From<Status> for Failure {
         let text = status.message();
         let code = match status.code() {
             // This node is no longer a serving manager.
-            _ if status.metadata().contains_key("coffer-standing") => {
+            _ if ErrorReason::of(&status).is_some_and(ErrorReason::is_wrong_role) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             // Clients look for the first words of these two messages.

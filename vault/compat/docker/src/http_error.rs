@@ -1,5 +1,6 @@
 //! Error responses. This is the only place where gRPC status codes are mapped to HTTP.
 
+use coffer_proto::ErrorReason;
 use coffer_service_spec::request_json::RequestJsonError;
 use hyper::StatusCode;
 use tonic::{Code, Status};
@@ -9,11 +10,13 @@ use tonic::{Code, Status};
 pub(crate) struct HttpError {
     pub status: StatusCode,
     pub message: String,
+    /// The reason that the manager gave, if the error is a manager's.
+    pub reason: Option<ErrorReason>,
 }
 
 impl HttpError {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self { status, message: message.into(), reason: None }
     }
 
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
@@ -48,14 +51,9 @@ impl HttpError {
 
 const DESC: &str = " desc = ";
 
-/// The gRPC metadata key that holds this node's state, such as `locked`. It is set when a call was
-/// rejected because of that state.
-const NODE_STATE_KEY: &str = "coffer-standing";
 const NO_CLUSTER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 const WORKER: &str = "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager.";
-
-const NO_LEADER: &str = "The swarm does not have a leader.";
 
 /// Phrases in the daemon's errors, and Swarm's for the same errors.
 const PHRASES: [(&str, &str); 12] = [
@@ -69,7 +67,7 @@ const PHRASES: [(&str, &str); 12] = [
     ("This manager is locked.", "Swarm is encrypted and locked."),
     ("cluster is not locked", "swarm is not locked"),
     ("cluster could not be unlocked", "swarm could not be unlocked"),
-    ("The cluster does not have a leader.", NO_LEADER),
+    ("The cluster does not have a leader.", "The swarm does not have a leader."),
     ("last manager of the cluster", "last manager of the swarm"),
 ];
 
@@ -84,14 +82,12 @@ impl From<RequestJsonError> for HttpError {
 
 impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
-        let node_state =
-            status.metadata().get(NODE_STATE_KEY).and_then(|value| value.to_str().ok());
-        let text = match node_state {
-            Some("none") => NO_CLUSTER,
-            Some("locked") => LOCKED,
-            Some("worker") => WORKER,
-            Some(_) => status.message(),
-            None => return Self::from_manager_status(&status),
+        let reason = ErrorReason::of(&status);
+        let text = match reason {
+            Some(ErrorReason::NotInCluster) => NO_CLUSTER,
+            Some(ErrorReason::Locked) => LOCKED,
+            Some(ErrorReason::Worker) => WORKER,
+            _ => return Self { reason, ..Self::from_manager_status(&status) },
         };
         Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
     }
@@ -107,7 +103,7 @@ impl HttpError {
 
         let (name, code) = match status.code() {
             // Swarm has no specific code for this error.
-            Code::Unavailable if message.starts_with(NO_LEADER) => {
+            Code::Unavailable if ErrorReason::of(status) == Some(ErrorReason::NoLeader) => {
                 ("Unknown", StatusCode::INTERNAL_SERVER_ERROR)
             }
             Code::Ok => ("OK", StatusCode::INTERNAL_SERVER_ERROR),
@@ -150,7 +146,8 @@ mod tests {
                 "rpc error: code = Unknown desc = update out of sequence",
             ),
             (
-                Status::unavailable("The cluster does not have a leader. Look"),
+                ErrorReason::NoLeader
+                    .attach(Status::unavailable("The cluster does not have a leader. Look")),
                 500,
                 "rpc error: code = Unknown desc = The swarm does not have a leader. Look",
             ),
@@ -168,8 +165,7 @@ mod tests {
 
     #[test]
     fn locked_node_error_suggests_dockers_command() {
-        let mut status = Status::failed_precondition("in other words");
-        status.metadata_mut().insert(NODE_STATE_KEY, "locked".parse().unwrap());
+        let status = ErrorReason::Locked.attach(Status::failed_precondition("in other words"));
         assert_eq!(
             HttpError::from(status),
             HttpError::new(StatusCode::SERVICE_UNAVAILABLE, LOCKED)

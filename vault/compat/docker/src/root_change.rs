@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_proto::v1;
+use coffer_proto::{ErrorReason, v1};
 use coffer_service_spec::request_json::JsonObject;
 use tokio::time::timeout;
 
@@ -69,9 +69,8 @@ impl RootChange {
 /// from its new root CA, and they can trust at most two root CAs.
 async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(), HttpError> {
     let mut roots = calls::roots(&backend.calls);
-    let in_progress_message = coffer_core::cluster::root::RootRefusal::Running.to_string();
     match rpc(roots.rotate(request.clone())).await {
-        Err(error) if error.message.ends_with(&in_progress_message) => {}
+        Err(error) if error.reason == Some(ErrorReason::RootRotationRunning) => {}
         result => return result.map(drop),
     }
     let mut changes = rpc(roots.watch(v1::RootStatusRequest {})).await?;

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coffer_core::name::NameError;
-use coffer_proto::v1;
+use coffer_proto::{ErrorReason, v1};
 use coffer_service_spec::objects;
 use coffer_service_spec::request_json::JsonObject;
 use futures_util::{StreamExt as _, future, stream};
@@ -78,8 +78,9 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
     let filters: Vec<_> = filters.map(|(key, value)| v1::Filter { key, value }).collect();
     // Docker validates filters before calling a manager, so that error has no gRPC prefix.
     let first = fetch_page(backend, class, &filters, String::new()).await;
-    let (first, next) = first.map_err(|error| {
-        if error.message.contains("invalid filter") { error.without_rpc_prefix() } else { error }
+    let (first, next) = first.map_err(|error| match error.reason {
+        Some(ErrorReason::UnknownFilter) => error.without_rpc_prefix(),
+        _ => error,
     })?;
     let backend = backend.clone();
     let rest = stream::try_unfold(next, move |next| {

@@ -1,6 +1,6 @@
 //! The `/swarm` endpoints: init, join, leave and cluster-wide settings.
 
-use coffer_proto::v1;
+use coffer_proto::{ErrorReason, v1};
 use coffer_service_spec::request_json::JsonObject;
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -125,7 +125,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
 
 /// Strips the gRPC prefix from join errors that this node detected locally, as Docker does.
 fn join_error(error: HttpError) -> HttpError {
-    let is_from_manager = error.message.ends_with("necessary to join this cluster");
+    let is_from_manager = error.reason == Some(ErrorReason::InvalidJoinToken);
     if error.status == StatusCode::BAD_REQUEST && !is_from_manager {
         HttpError { status: StatusCode::INTERNAL_SERVER_ERROR, ..error.without_rpc_prefix() }
     } else {
@@ -180,12 +180,10 @@ pub(crate) async fn unlock(backend: &Backend, body: &Value) -> HttpResult {
         v1::UnlockRequest { unlock_key: JsonObject::from_value(body)?.text("UnlockKey")? };
     let mut swarm = calls::swarm(&backend.calls);
     let result = long_rpc(async move { swarm.unlock(request).await }).await.map(drop);
-    result.map_err(HttpError::without_rpc_prefix).map_err(|error| {
-        match error.message.as_str() {
-            "swarm is not locked" => HttpError { status: StatusCode::CONFLICT, ..error },
-            "This node is not part of a swarm" => unavailable(&error.message),
-            _ => error,
-        }
+    result.map_err(HttpError::without_rpc_prefix).map_err(|error| match error.reason {
+        Some(ErrorReason::NotLocked) => HttpError { status: StatusCode::CONFLICT, ..error },
+        Some(ErrorReason::NothingToUnlock) => unavailable(&error.message),
+        _ => error,
     })?;
     empty_response(StatusCode::OK)
 }

@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use coffer_proto::ErrorReason;
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -50,8 +51,9 @@ impl Failure {
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let text = status.message();
-        let (code, text) = match (node_role(&status), status.code()) {
-            (Some("locked"), _) => (StatusCode::SERVICE_UNAVAILABLE, "Vault is sealed"),
+        let wrong_role = ErrorReason::of(&status).filter(|reason| reason.is_wrong_role());
+        let (code, text) = match (wrong_role, status.code()) {
+            (Some(ErrorReason::Locked), _) => (StatusCode::SERVICE_UNAVAILABLE, "Vault is sealed"),
             (Some(_), _) | (_, Code::Unavailable) => (StatusCode::SERVICE_UNAVAILABLE, text),
             (_, Code::NotFound) => return Self::not_found(),
             (_, Code::Unauthenticated) => (StatusCode::FORBIDDEN, "permission denied"),
@@ -70,10 +72,4 @@ impl From<Status> for Failure {
         };
         Self::new(code, text)
     }
-}
-
-/// Returns `none`, `locked` or `worker` if a call failed because this node is not a serving
-/// manager.
-pub(crate) fn node_role(status: &Status) -> Option<&str> {
-    status.metadata().get("coffer-standing")?.to_str().ok()
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use axum::response::Response;
 use coffer_os::clock;
-use coffer_proto::v1;
 use coffer_proto::v1::public_client::PublicClient;
+use coffer_proto::{ErrorReason, v1};
 use serde::Serialize;
 
 use crate::envelope::json;
-use crate::failure::{Failure, node_role};
+use crate::failure::Failure;
 use crate::params::Params;
 use crate::request::{ApiRequest, Operation};
 use crate::unsupported;
@@ -64,9 +64,9 @@ pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Res
     }
 
     let reply = PublicClient::new(request.channel).health(v1::PublicHealthRequest {}).await;
-    let role = reply.as_ref().err().and_then(node_role);
-    let initialized = role != Some("none");
-    let sealed = matches!(role, Some("none" | "locked"));
+    let reason = reply.as_ref().err().and_then(ErrorReason::of);
+    let initialized = reason != Some(ErrorReason::NotInCluster);
+    let sealed = matches!(reason, Some(ErrorReason::NotInCluster | ErrorReason::Locked));
     let v1::PublicHealth { cluster_id, has_leader } =
         if sealed { v1::PublicHealth::default() } else { reply?.into_inner() };
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use axum::response::Response;
 use coffer_os::entropy;
 use coffer_pki::workload::{Csr, KeyType, NewKey, Summary};
-use coffer_proto::v1;
 use coffer_proto::v1::certs_client::CertsClient;
+use coffer_proto::{ErrorReason, v1};
 use serde::Serialize;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
@@ -181,17 +181,19 @@ fn parse_names(body: &mut Params) -> Result<Vec<String>, Failure> {
 /// Converts a failure to sign. A name outside the profile is reported as a bad request, because
 /// Vault clients would respond to a 403 by logging in again.
 fn refusal(status: Status, role: &str) -> Failure {
-    let text = status.message();
-    let refused =
-        text.strip_prefix("profile ").and_then(|rest| rest.split_once(" does not allow "));
-    match (status.code(), refused.and_then(|(_, rest)| rest.split_once(';'))) {
-        (Code::NotFound, _) => Failure::invalid(format!("unknown role: {role}")),
-        (Code::PermissionDenied, Some((rejected_name, hint))) => {
-            let rejected_name = rejected_name.replace("the name ", "common name ");
-            Failure::invalid(format!("{rejected_name} not allowed by this role;{hint}"))
-        }
-        _ => status.into(),
+    if status.code() == Code::NotFound {
+        return Failure::invalid(format!("unknown role: {role}"));
     }
+    if ErrorReason::of(&status) != Some(ErrorReason::OutsideProfile) {
+        return status.into();
+    }
+
+    // Use Vault's words where they fit.
+    let text = status.message();
+    let parts = text.split_once(" does not allow ").and_then(|(_, rest)| rest.split_once(';'));
+    let Some((rejected_name, hint)) = parts else { return Failure::invalid(text) };
+    let rejected_name = rejected_name.replace("the name ", "common name ");
+    Failure::invalid(format!("{rejected_name} not allowed by this role;{hint}"))
 }
 
 fn ttl_warning(requested_secs: u64, cert: &v1::Cert) -> Option<String> {

@@ -503,7 +503,7 @@ impl Policy {
             (Some(identity), _) if identity.is_active(now) => Ok(identity),
             (Some(identity), _) => Err(identity.inactive_error()),
             (None, Some(_)) => Err(AccessRefusal::no_invitation()),
-            (None, None) => Err(RefusalKind::Denied.with_message(format!(
+            (None, None) => Err(RefusalKind::UnknownSshKey.with_message(format!(
                 "the SSH key {fingerprint} is not registered. Choose another with --key, or ask for an invitation: coffer access invite NAME"
             ))),
         }

@@ -24,6 +24,12 @@ pub enum RefusalKind {
     Invalid,
     /// A limit has been reached, so something must be removed first.
     Full,
+    /// An object has changed since the caller read it.
+    Conflict,
+    /// No identity has the SSH key that signed a login.
+    UnknownSshKey,
+    /// A certificate profile does not allow the request.
+    OutsideProfile,
 }
 
 impl RefusalKind {

@@ -70,20 +70,19 @@ impl State {
     }
 
     fn apply_batch(&mut self, stamp: &mut Stamp, Batch { expected, steps }: Batch) -> ActionResult {
-        let invalid = |text: String| Err(RefusalKind::Invalid.with_message(text).into());
         for (id, index) in expected {
             let secret = self.secrets.get(id)?;
             if secret.meta.version_index != index {
-                return invalid(format!(
-                    "someone else changed {} meanwhile, so nothing was saved",
-                    secret.name
-                ));
+                let text =
+                    format!("someone else changed {} meanwhile, so nothing was saved", secret.name);
+                return Err(RefusalKind::Conflict.with_message(text).into());
             }
         }
 
         let mut seen = BTreeSet::new();
         if !steps.iter().flat_map(Action::objects).all(|id| seen.insert(id)) {
-            return invalid("a change cannot name the same secret twice".to_owned());
+            let text = "a change cannot name the same secret twice";
+            return Err(RefusalKind::Invalid.with_message(text).into());
         }
 
         let mut next = self.clone();

@@ -338,7 +338,7 @@ impl Profile {
     }
 
     fn refuse(&self, requested: &str, allowed: &str) -> AccessRefusal {
-        RefusalKind::Denied.with_message(format!(
+        RefusalKind::OutsideProfile.with_message(format!(
             "profile {} does not allow {requested}; it allows {allowed}. Choose another profile, or have an admin create one: coffer cert profile --help",
             self.name()
         ))

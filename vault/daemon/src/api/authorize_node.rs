@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use coffer_agent::worker::NODE_REMOVED;
 use coffer_core::access::{Call, Caller, may_call};
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::limits::{
@@ -20,6 +19,7 @@ use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
+use coffer_proto::ErrorReason;
 use coffer_tls::peer::ProvenIdentity;
 use tonic::Status;
 use tonic::body::Body;
@@ -172,7 +172,11 @@ fn refusal(identity: &ProvenIdentity, manager: Option<&Manager>) -> Status {
     });
     Status::permission_denied(match identity {
         ProvenIdentity::Node(claim) if is_removed => {
-            format!("node {} may not make this call: {NODE_REMOVED}", claim.node)
+            let text = format!(
+                "node {} may not make this call: it was removed from the cluster",
+                claim.node
+            );
+            return ErrorReason::NodeRemoved.attach(Status::permission_denied(text));
         }
         ProvenIdentity::Node(claim) => format!("node {} may not make this call", claim.node),
         ProvenIdentity::Peer(_) => "this peer key may not make this call".to_owned(),

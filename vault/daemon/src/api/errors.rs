@@ -2,13 +2,14 @@
 //! `coffer_manager::status`.
 
 use coffer_core::state::command::Refusal;
+use coffer_core::state::filter::FilterError;
 use coffer_manager::recovery::backup::{OpenError, SaveError};
 use coffer_manager::recovery::restore::RestoreError;
 pub(super) use coffer_manager::status::{call_error_status, refusal_status};
 use coffer_manager::{ClusterInitError, LockingError};
 use coffer_os::error_chain::chain;
 use coffer_os::host_port::HostPortError;
-use tonic::metadata::MetadataValue;
+use coffer_proto::ErrorReason;
 use tonic::{Code, Status};
 
 use super::request_error::RequestError;
@@ -33,19 +34,16 @@ impl<T, E: Into<Refusal>> OrStatus<T> for Result<T, E> {
     }
 }
 
-/// Builds the error for a call that this node cannot serve in its current role. The role is also
-/// put in the metadata, for third-party clients.
-fn wrong_role(role: &'static str, error: &CallError) -> Status {
-    let mut status = Status::new(Code::FailedPrecondition, error.to_string());
-    status.metadata_mut().insert("coffer-standing", MetadataValue::from_static(role));
-    status
+/// Builds the error for a call that this node cannot serve in its current state.
+fn wrong_state(reason: ErrorReason, error: &dyn std::error::Error) -> Status {
+    reason.attach(Status::failed_precondition(error.to_string()))
 }
 
 pub(super) fn call_status(error: &CallError) -> Status {
     match error {
-        CallError::NotInACluster => wrong_role("none", error),
-        CallError::Locked => wrong_role("locked", error),
-        CallError::Worker => wrong_role("worker", error),
+        CallError::NotInACluster => wrong_state(ErrorReason::NotInCluster, error),
+        CallError::Locked => wrong_state(ErrorReason::Locked, error),
+        CallError::Worker => wrong_state(ErrorReason::Worker, error),
         CallError::Manager(error) => call_error_status(error),
         CallError::Role(_) => Status::new(Code::FailedPrecondition, error.to_string()),
         CallError::Value(_) => Status::new(Code::Internal, error.to_string()),
@@ -120,7 +118,8 @@ pub(super) fn locking_status(error: &LockingError) -> Status {
 
 pub(super) fn unlock_status(error: &UnlockError) -> Status {
     let code = match error {
-        UnlockError::NotInACluster | UnlockError::NotLocked => Code::FailedPrecondition,
+        UnlockError::NotInACluster => return wrong_state(ErrorReason::NothingToUnlock, error),
+        UnlockError::NotLocked => return wrong_state(ErrorReason::NotLocked, error),
         UnlockError::Text(_) => Code::InvalidArgument,
         UnlockError::WrongKey => Code::Unauthenticated,
         UnlockError::TooSoon => Code::ResourceExhausted,
@@ -132,6 +131,9 @@ pub(super) fn unlock_status(error: &UnlockError) -> Status {
 
 fn join_status(error: &JoinError) -> Status {
     let code = match error {
+        JoinError::TokenRefused(text) => {
+            return ErrorReason::InvalidJoinToken.attach(Status::invalid_argument(text));
+        }
         JoinError::Token(_)
         | JoinError::Address(HostPortError::Syntax)
         | JoinError::Refused(_)
@@ -155,6 +157,20 @@ fn join_status(error: &JoinError) -> Status {
     Status::new(code, chain(error))
 }
 
+impl From<Status> for JoinError {
+    fn from(status: Status) -> Self {
+        let text = status.message().to_owned();
+        // A status sent by the manager has no source error, but a transport failure does.
+        if std::error::Error::source(&status).is_some() {
+            Self::Broken(text)
+        } else if ErrorReason::of(&status) == Some(ErrorReason::InvalidJoinToken) {
+            Self::TokenRefused(text)
+        } else {
+            Self::Refused(text)
+        }
+    }
+}
+
 // Lets handlers propagate these errors with `?`.
 
 impl From<CallError> for Status {
@@ -166,6 +182,12 @@ impl From<CallError> for Status {
 /// Reports any problem with a request as an invalid argument.
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
-        Self::invalid_argument(error.to_string())
+        let status = Self::invalid_argument(error.to_string());
+        match error {
+            RequestError::Filter(FilterError::Unknown(_)) => {
+                ErrorReason::UnknownFilter.attach(status)
+            }
+            _ => status,
+        }
     }
 }

@@ -42,7 +42,6 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustls::ClientConfig;
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 use tonic::transport::Channel;
 use zeroize::Zeroizing;
 
@@ -98,6 +97,8 @@ pub enum JoinError {
     DockerSwarm { addr: String },
     #[error("{0}")]
     Refused(String),
+    #[error("{0}")]
+    TokenRefused(String),
     #[error("the connection to the manager was lost: {0}. Try joining again")]
     Broken(String),
     /// This node's clock differs so much from the manager's that new certificates would appear to
@@ -124,18 +125,6 @@ pub enum JoinError {
     Worker(#[from] WorkerError),
     #[error(transparent)]
     Manager(#[from] ManagerError),
-}
-
-impl From<Status> for JoinError {
-    fn from(status: Status) -> Self {
-        let text = status.message().to_owned();
-        // A status sent by the manager has no source error, but a transport failure does.
-        if std::error::Error::source(&status).is_some() {
-            Self::Broken(text)
-        } else {
-            Self::Refused(text)
-        }
-    }
 }
 
 impl From<IdError> for JoinError {

@@ -343,12 +343,15 @@ pub(super) fn decode_api_root(root: Option<stored::ApiRoot>) -> Result<ApiRoot, 
 }
 
 /// The on-disk number for each kind of rejection.
-const REFUSALS: [(RefusalKind, u32); 5] = [
+const REFUSALS: [(RefusalKind, u32); 8] = [
     (RefusalKind::Unauthenticated, 1),
     (RefusalKind::Denied, 2),
     (RefusalKind::NotFound, 3),
     (RefusalKind::Invalid, 4),
     (RefusalKind::Full, 5),
+    (RefusalKind::Conflict, 6),
+    (RefusalKind::UnknownSshKey, 7),
+    (RefusalKind::OutsideProfile, 8),
 ];
 
 pub(super) fn encode_refusal(refusal: &AccessRefusal) -> stored::AccessRefusal {

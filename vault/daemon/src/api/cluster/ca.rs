@@ -8,6 +8,7 @@ use coffer_manager::client::ca::RecordClaim;
 use coffer_manager::client::peers::rollovers_from;
 use coffer_manager::{AdmitError, Applicant, Manager};
 use coffer_pki::identity::Claim;
+use coffer_proto::ErrorReason;
 use coffer_proto::swarmkit::ca_server::Ca;
 use coffer_proto::swarmkit::issuance_status::State;
 use coffer_proto::swarmkit::node_ca_server::NodeCa;
@@ -143,9 +144,10 @@ fn node_of(claim: &Claim) -> Result<NodeId, Status> {
 
 pub(in crate::api) fn admit_status(error: &AdmitError) -> Status {
     match error {
-        AdmitError::Token | AdmitError::Csr(_) | AdmitError::KeyTaken => {
-            Status::invalid_argument(error.to_string())
+        AdmitError::Token => {
+            ErrorReason::InvalidJoinToken.attach(Status::invalid_argument(error.to_string()))
         }
+        AdmitError::Csr(_) | AdmitError::KeyTaken => Status::invalid_argument(error.to_string()),
         AdmitError::NoCluster
         | AdmitError::Engine
         | AdmitError::Claim(_)

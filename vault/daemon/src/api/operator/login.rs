@@ -18,6 +18,7 @@ use coffer_pki::login::{self, LoginLine, SSH_NAMESPACE};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh;
 use coffer_pki::token::{RootDigest, TokenSecret};
+use coffer_proto::ErrorReason;
 use coffer_proto::v1;
 use coffer_raft::Freshness;
 use ring::hmac;
@@ -222,7 +223,9 @@ async fn create_session(
 
     let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
     let signer = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
-    let signer = signer.map_err(|error| Status::permission_denied(error.to_string()))?;
+    let signer = signer.map_err(|error| {
+        ErrorReason::SshKeyRejected.attach(Status::permission_denied(error.to_string()))
+    })?;
     Ok(Progress::LoggedIn(manager.log_in(context, key, signer, code.as_ref()).await?))
 }
 

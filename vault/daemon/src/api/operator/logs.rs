@@ -14,6 +14,7 @@ use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_manager::client::peers;
 use coffer_os::clock;
+use coffer_proto::ErrorReason;
 use coffer_proto::v1::{LogStream, LogsChunk, LogsRequest};
 use coffer_runner::output::Stream as TaskStream;
 use tokio::sync::mpsc;
@@ -101,9 +102,9 @@ pub(in crate::api) fn from_this_manager(
 async fn report_missing(missing: BTreeSet<String>, chunks: &Sender) {
     if !missing.is_empty() {
         let nodes = missing.into_iter().collect::<Vec<_>>().join(", ");
-        let message = format!("{MISSING_NODES}{nodes}");
+        let status = Status::unavailable(format!("{MISSING_NODES}{nodes}"));
         // The client may have disconnected.
-        chunks.send(Err(Status::unavailable(message))).await.ok();
+        chunks.send(Err(ErrorReason::MissingLogs.attach(status))).await.ok();
     }
 }
 
@@ -157,9 +158,9 @@ async fn stream_remote(
             return Vec::new();
         }
         if !range.follow {
-            let missing = error.map(|status| match status.message().strip_prefix(MISSING_NODES) {
-                Some(workers) => workers.to_owned(),
-                None => format!("{} ({})", node.hostname, status.message()),
+            let missing = error.map(|status| match ErrorReason::of(&status) {
+                Some(ErrorReason::MissingLogs) => status.message().replace(MISSING_NODES, ""),
+                _ => format!("{} ({})", node.hostname, status.message()),
             });
             return missing.into_iter().collect();
         }
