@@ -19,7 +19,7 @@ pub struct Filter {
     /// service or task IDs.
     pub who: Vec<String>,
     pub objects: Vec<ObjectId>,
-    /// Call numbers. 0 matches actions that the cluster took on its own.
+    /// The numbers of calls, and of actions that the cluster took on its own.
     pub calls: Vec<u16>,
     pub is_refused: bool,
     /// Matches the record of an object's removal, given the object's name or ID.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_core::access::{Call, CallRule};
-use coffer_core::audit::Log;
 use coffer_core::audit::attribution::{Attribution, Note};
+use coffer_core::audit::{ClusterAction, Log};
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::name::Folded;
 use coffer_core::state::command::{Actor, ObjectKind};
@@ -111,37 +111,27 @@ impl Record {
     }
 
     /// Creates a notice about the audit log itself.
-    pub(super) fn notice(timestamp: Timestamp, detail: String) -> Self {
-        Self::new(timestamp, Actor::CLUSTER, Some(Attribution { detail, ..Attribution::default() }))
+    pub(super) fn notice(timestamp: Timestamp, kind: ClusterAction, detail: String) -> Self {
+        let actor = Actor { call: kind.number(), ..Actor::CLUSTER };
+        Self::new(timestamp, actor, Some(Attribution { detail, ..Attribution::default() }))
     }
 
     /// Returns whether this is a notice that older records were dropped.
     pub(super) fn is_drop_notice(&self) -> bool {
-        self.has_no_caller() && self.attribution.detail.starts_with("dropped records ")
+        self.actor.call == ClusterAction::RecordsDropped.number()
     }
 
     /// Returns whether the cluster took this action on its own.
     pub fn has_no_caller(&self) -> bool {
-        self.actor.call == 0 && self.outcome == 0
+        ClusterAction::name_of(self.actor.call).is_some() && self.outcome == 0
     }
 
     /// Returns the call's display name.
     pub fn call(&self) -> &'static str {
-        let is_about = |subject| self.attribution.detail.starts_with(subject);
-        match Call::from_number(self.actor.call).map(Call::path) {
-            Some(path) => path,
-            None if !self.has_no_caller() => "",
-            None if is_about("rotation ") => "rotation",
-            None if !self.versions.is_empty() => "canary",
-            None if is_about("issued certificate") => "certificate issued",
-            None if is_about("revoked certificate") => "certificate revoked",
-            None if is_about("purged") => "purge",
-            None if is_about("deregistered") => "deregistration",
-            None if is_about("ACME account") => "ACME account",
-            None if is_about("workload CA") => "workload CA",
-            None if self.issued.is_empty() => "audit",
-            None => "certificate issued",
+        if self.has_no_caller() {
+            return ClusterAction::name_of(self.actor.call).unwrap_or_default();
         }
+        Call::from_number(self.actor.call).map_or("", Call::path)
     }
 
     /// Returns whether the call changes Consul's keys.
@@ -419,6 +409,15 @@ mod tests {
     use coffer_testkit::assert_golden;
 
     use super::*;
+
+    #[test]
+    fn kind_is_stored_and_independent_of_the_detail() {
+        for (kind, name) in ClusterAction::NAMES {
+            let record = Record::notice(Timestamp::default(), kind, "purged".to_owned());
+            let decoded = Record::decode(1, &record.encode(&[0; 32])).unwrap();
+            assert_eq!((decoded.call(), decoded.has_no_caller()), (name, true));
+        }
+    }
 
     #[test]
     fn large_removal_keeps_each_name_with_its_object() {

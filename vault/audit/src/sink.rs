@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use coffer_core::audit::ClusterAction;
 use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use coffer_core::id::ObjectId;
 use coffer_core::state::State as ClusterState;
@@ -156,10 +157,9 @@ impl Source {
     }
 
     fn record_notice(&self, text: String) {
+        let record = Record::notice(clock::now(), ClusterAction::Other, text);
         // This fails only if the audit log has shut down.
-        self.waiting
-            .push([RecordedCall { record: Record::notice(clock::now(), text), key: None }])
-            .ok();
+        self.waiting.push([RecordedCall { record, key: None }]).ok();
     }
 }
 

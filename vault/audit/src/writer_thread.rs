@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use coffer_core::audit::ClusterAction;
 use coffer_core::audit::{DAY_SECS, Log};
 use coffer_os::clock;
 use coffer_storage::log::LogError;
@@ -90,7 +91,9 @@ impl WriterThread {
             has_names: settings.sinks_get_names,
             started_at: Instant::now(),
         };
-        let sinks = sink::start(source, &settings.sinks, &|text| write_notice(&writers, text));
+        let sinks = sink::start(source, &settings.sinks, &|text| {
+            write_notice(&writers, ClusterAction::Other, text);
+        });
         let sinks = sinks.map_err(io_error("starting the sinks of"))?;
 
         guard.waiting.begin(exported);
@@ -179,15 +182,15 @@ impl WriterThread {
         }
         if log != Log::Calls {
             let text = format!("dropped records {first} to {last} of {}: {}", log.name(), reason());
-            write_notice(&self.writers, text);
+            write_notice(&self.writers, ClusterAction::RecordsDropped, text);
         }
         log.select(&self.writers).drop_up_to(last);
     }
 }
 
 /// Writes a record about the audit log itself, and waits until it is on disk.
-fn write_notice(writers: &[Writer; 3], text: String) {
-    Log::Changes.select(writers).append(&[&Record::notice(clock::now(), text)]);
+fn write_notice(writers: &[Writer; 3], kind: ClusterAction, text: String) {
+    Log::Changes.select(writers).append(&[&Record::notice(clock::now(), kind, text)]);
 }
 
 fn size_limit(log: Log, settings: &Settings) -> u64 {

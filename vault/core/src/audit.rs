@@ -4,6 +4,7 @@
 
 pub mod attribution;
 mod checkpoint;
+mod cluster_action;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,6 +15,7 @@ use crate::node::Node;
 use crate::time::Timestamp;
 
 pub use checkpoint::{Checkpoint, CheckpointError};
+pub use cluster_action::ClusterAction;
 
 pub const DAY_SECS: u64 = 86_400;
 /// How long to keep warning about lost audit records. The warning cannot be dismissed, because an

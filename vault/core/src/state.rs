@@ -19,6 +19,7 @@ use imbl::{OrdMap, OrdSet};
 use crate::access::{Approver, Policy};
 use crate::access::{Author, RefusalKind};
 use crate::acme::Acme;
+use crate::audit::ClusterAction;
 use crate::catalog::registration::Registrations;
 use crate::cluster::Cluster;
 use crate::cluster::hold::TimeHistory;
@@ -214,6 +215,8 @@ struct Stamp {
     /// An identity and a description for the audit log. If set, even a command without a caller is
     /// audited.
     audited: Option<(String, String)>,
+    /// The kind of the audit record, in case the command has no caller.
+    audit_kind: Option<ClusterAction>,
 }
 
 impl Stamp {
@@ -278,7 +281,12 @@ impl State {
         #[cfg(any(test, feature = "planted"))]
         let cached = cached.filter(|_| !planted::on(Bug::RetryAppliedTwice));
         if let Some(outcome) = cached {
-            return Applied { outcome: outcome.clone(), events: Vec::new(), attribution };
+            return Applied {
+                outcome: outcome.clone(),
+                events: Vec::new(),
+                attribution,
+                audit_kind: None,
+            };
         }
 
         let sponsors = self.sponsors_for(&rights, &command.action);
@@ -297,6 +305,7 @@ impl State {
             approves_folders: self.approves_folders(&rights, authored),
             events: Vec::new(),
             audited: None,
+            audit_kind: None,
         };
 
         let canaries = secret::canaries::canaries_started(&command.action);
@@ -344,7 +353,7 @@ impl State {
             }
         }
 
-        Applied { outcome, events: stamp.events, attribution }
+        Applied { outcome, events: stamp.events, attribution, audit_kind: stamp.audit_kind }
     }
 
     fn create_cluster(

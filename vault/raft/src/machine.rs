@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use coffer_audit::{Audit, RemovedObject};
+use coffer_core::audit::ClusterAction;
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::id::{ClusterId, ObjectId};
@@ -375,14 +376,25 @@ impl View {
             canary_id.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
 
         let issued_before = self.state.issued().count();
-        let Applied { outcome, events, attribution } = self.state.apply(index, command);
+        let Applied { outcome, events, attribution, audit_kind } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
 
         // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
         let canary = changes.find(|change| change.attribute == Change::CANARY);
         let needs_audit = !issued.is_empty() || canary.is_some() || attribution.is_some();
-        if let Some(actor) = actor.or_else(|| needs_audit.then_some(Actor::CLUSTER)) {
+        let kind = match (audit_kind, canary) {
+            _ if matches!(outcome, Outcome::Refused(_)) => ClusterAction::Other,
+            (Some(kind), _) => kind,
+            (None, Some(_)) => ClusterAction::Canary,
+            (None, None) if !issued.is_empty() => ClusterAction::CertificateIssued,
+            (None, None) => ClusterAction::Other,
+        };
+        if let Some(mut actor) = actor.or_else(|| needs_audit.then_some(Actor::CLUSTER)) {
+            if actor.call == Actor::CLUSTER.call {
+                actor.call = kind.number();
+            }
+
             let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
                 touched.iter().map(|id| activated_version(&self.state, *id)).collect()
             } else {

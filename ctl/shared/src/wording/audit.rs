@@ -1,5 +1,6 @@
 //! Descriptions of audit records.
 
+use coffer_core::audit::ClusterAction;
 use coffer_proto::v1::{AuditObject, AuditRecord};
 use tonic::Code;
 
@@ -11,18 +12,7 @@ pub const REMOTE_UID: u32 = u32::MAX - 1;
 
 /// Returns whether the record describes an action by the cluster itself rather than by a caller.
 pub fn has_no_caller(record: &AuditRecord) -> bool {
-    matches!(
-        record.call.as_str(),
-        "audit"
-            | "canary"
-            | "rotation"
-            | "purge"
-            | "certificate issued"
-            | "certificate revoked"
-            | "workload CA"
-            | "ACME account"
-            | "deregistration"
-    )
+    ClusterAction::NAMES.iter().any(|(_, name)| *name == record.call)
 }
 
 /// Returns whether the caller was remote, in which case its UID and PID are unknown.

@@ -12,6 +12,7 @@ use crate::access::{
     Author, Identity, Kind, Policy, PolicyChange, RefusalKind, RequiredRight, Verb, add_authors,
 };
 use crate::acme::{Acme, AcmeAction, ClientChange, ClientStep, ExternalKey, KeyBlock, KeyStatus};
+use crate::audit::ClusterAction;
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
@@ -212,6 +213,7 @@ impl State {
         };
         if let Some(event) = event {
             let detail = format!("ACME account of key {} {event}", key.id);
+            stamp.audit_kind = Some(ClusterAction::AcmeAccount);
             stamp.audit_certificate(&key.request(account, Vec::new()), detail);
         }
 

@@ -10,6 +10,7 @@ use coffer_pki::workload::{Reason, Revocation, Serial};
 use super::command::{ObjectKind, Outcome, Refusal};
 use super::{Stamp, State, not_found};
 use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
+use crate::audit::ClusterAction;
 use crate::exposure::ClusterKey;
 use crate::id::{ObjectId, ServiceId};
 use crate::keys::seal::Sealed;
@@ -176,6 +177,7 @@ impl State {
         self.workload.records.require_capacity(&record)?;
 
         let until = Timestamp::from_nanos(record.expiry_secs.saturating_mul(1_000_000_000));
+        stamp.audit_kind = Some(ClusterAction::CertificateIssued);
         stamp.audit_certificate(
             request,
             format!(
@@ -237,6 +239,7 @@ impl State {
         let names = request.names_text();
         let detail =
             format!("revoked certificate {serial} of {holder} ({}) for {names}", reason.as_str());
+        stamp.audit_kind = Some(ClusterAction::CertificateRevoked);
         stamp.audit_certificate(request, detail);
 
         let revoked = Some(Revocation { serial, at_secs: stamp.at.secs(), reason });
@@ -259,6 +262,7 @@ impl State {
         }
         if let Some(reason) = reason {
             let list = serials.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            stamp.audit_kind = Some(ClusterAction::CertificateRevoked);
             stamp.audit(format!("revoked certificates ({}): {list}", reason.as_str()));
             self.workload_mut().revocation_index = stamp.index;
             self.notify_all_tasks();
@@ -395,6 +399,7 @@ impl State {
         };
         let signer = &next.signer().subject;
         let roots = roots.collect::<Vec<_>>().join(" and ");
+        stamp.audit_kind = Some(ClusterAction::WorkloadCa);
         stamp.audit(format!("workload CA{phase}: signing with {signer}; trusting {roots}"));
         self.store_authority(next);
         self.drop_unused_signers();

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::access::{AccessRefusal, Kind, RefusalKind, RequiredRight, Verb};
+use crate::audit::ClusterAction;
 use crate::catalog::registration::{
     CHECKS_PER_IDENTITY_MAX, CheckReport, INSTANCES_MAX, INSTANCES_PER_IDENTITY_MAX, Registration,
     RegistrationAction, Registrations,
@@ -120,6 +121,7 @@ impl State {
     fn deregister(&mut self, stamp: &mut Stamp, serials: &[ObjectId]) {
         let mut removed = serials.iter().filter_map(|serial| self.registrations.remove(*serial));
         let Some(first) = removed.next() else { return };
+        stamp.audit_kind = Some(ClusterAction::Deregistration);
         stamp.audit(match removed.count() {
             0 => format!("deregistered {first}"),
             count => format!("deregistered {first}, and {count} more"),

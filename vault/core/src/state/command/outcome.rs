@@ -1,6 +1,7 @@
 //! The results of commands.
 
 use crate::access::AccessRefusal;
+use crate::audit::ClusterAction;
 use crate::audit::attribution::Attribution;
 use crate::cluster::join_token::JoinTokenStatus;
 use crate::cluster::root::RootRefusal;
@@ -21,6 +22,8 @@ pub struct Applied {
     /// Details about the caller for the audit log, taken from the state before the command was
     /// applied.
     pub attribution: Option<Attribution>,
+    /// The kind of the audit record, in case the command has no caller.
+    pub audit_kind: Option<ClusterAction>,
 }
 
 /// The outcome of a command, which is identical on all managers.

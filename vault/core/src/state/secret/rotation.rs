@@ -9,6 +9,7 @@ mod schedules;
 pub use due::DueStep;
 
 use crate::access::{Kind, RefusalKind, Rights, Verb};
+use crate::audit::ClusterAction;
 use crate::id::ServiceId;
 use crate::secret::canary::Failure;
 use crate::secret::canary_timers::has_canary_services;
@@ -65,6 +66,7 @@ impl State {
             self.fail(stamp, &mut rotation, Failure { service: String::new(), reason })
         });
         let author = rotation.author.as_ref().map(ToString::to_string);
+        stamp.audit_kind = Some(ClusterAction::Rotation);
         stamp.audited = Some((author.unwrap_or_default(), format!("rotation {detail}")));
         // Keep the version index, so that a round's progress does not fail a conditional update.
         let mut secret = Secret::clone(self.secrets.get(id)?);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::access::{Binding, Kind, Names, RefusalKind, RequiredRight, Rights, Verb};
+use crate::audit::ClusterAction;
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::name::Folded;
@@ -205,6 +206,7 @@ impl State {
                 return Err(Refusal::OutOfSequence);
             }
         }
+        stamp.audit_kind = Some(ClusterAction::Purge);
         stamp.audited = match step {
             TrashStep::Undelete => return self.undelete(stamp, &ids),
             TrashStep::Purge => None,

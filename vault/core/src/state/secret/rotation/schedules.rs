@@ -2,6 +2,7 @@
 
 use super::{add_secs, invalid};
 use crate::access::{Approver, Kind, RequiredRight, Verb};
+use crate::audit::ClusterAction;
 use crate::secret::fields::FieldName;
 use crate::secret::rotation::{
     PASSWORD_FIELD, Rotation, RotationAction, RotationChange, RoundStep, SCHEDULES_PER_AUTHOR_MAX,
@@ -58,6 +59,7 @@ impl State {
             }
         };
 
+        stamp.audit_kind = Some(ClusterAction::Rotation);
         stamp.audited = Some((String::new(), format!("rotation {detail}")));
         secret.set_rotation(rotation);
         self.store_objects(stamp, Class::Secret, vec![secret]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coffer_audit::OPEN_CALL;
 use coffer_core::access::{CALLS, Call, Kind, Rights, Verb};
-use coffer_core::audit::Log;
+use coffer_core::audit::{ClusterAction, Log};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::name::PATH_BYTES_MAX;
@@ -335,17 +335,26 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
     };
 
     let numbers: Vec<u16> = match text {
-        "certificate" => vec![0, Call::CertsSign.number(), Call::CertsRevoke.number()],
+        "certificate" => vec![
+            ClusterAction::CertificateIssued.number(),
+            ClusterAction::CertificateRevoked.number(),
+            ClusterAction::AcmeAccount.number(),
+            ClusterAction::WorkloadCa.number(),
+            Call::CertsSign.number(),
+            Call::CertsRevoke.number(),
+        ],
         "open" => vec![OPEN_CALL],
-        "purge" => vec![0, Call::SecretsPurge.number()],
+        "purge" => vec![ClusterAction::Purge.number(), Call::SecretsPurge.number()],
         "rotation" => vec![
-            0,
+            ClusterAction::Rotation.number(),
             Call::SecretsSchedule.number(),
             Call::SecretsUnschedule.number(),
             Call::SecretsStartRound.number(),
             Call::SecretsCancelRound.number(),
         ],
-        "audit" | "canary" => vec![0],
+        "audit" => vec![ClusterAction::Other.number(), ClusterAction::RecordsDropped.number()],
+        "canary" => vec![ClusterAction::Canary.number()],
+        "deregistration" => vec![ClusterAction::Deregistration.number()],
         _ => CALLS
             .iter()
             .filter(|(_, _, path, _)| is_match(path))
@@ -360,4 +369,19 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
         )
     };
     if numbers.is_empty() { Err(Status::invalid_argument(unknown())) } else { Ok(numbers) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn call_filter_selects_only_its_own_actions() {
+        for filter in ["purge", "rotation", "canary", "deregistration", "audit"] {
+            let numbers = parse_call(filter).unwrap();
+            for (action, name) in ClusterAction::NAMES {
+                assert_eq!(numbers.contains(&action.number()), name == filter, "{filter}: {name}");
+            }
+        }
+    }
 }
