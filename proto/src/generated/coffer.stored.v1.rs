@@ -3946,6 +3946,8 @@ pub struct CaseItem {
     pub index: u64,
     #[prost(bool, tag = "13")]
     pub is_forced: bool,
+    #[prost(bool, tag = "14")]
+    pub is_unsure: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CaseAction {

@@ -111,6 +111,8 @@ pub struct Reason {
     pub mentions: Vec<(Kind, String)>,
     /// Whether the item is listed only because of a restore.
     pub is_gap: bool,
+    /// Whether the text admits that the value may not have been exposed.
+    pub is_unsure: bool,
 }
 
 /// A change to a case, which is identified by its number.

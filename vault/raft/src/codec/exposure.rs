@@ -423,6 +423,7 @@ fn encode_item(item: &Item) -> stored::CaseItem {
             .map(|(kind, name)| format!("{kind} {name}"))
             .collect(),
         is_gap: item.reason.is_gap,
+        is_unsure: item.reason.is_unsure,
         versions: item.versions.clone(),
         fingerprints: encode_fingerprints(&item.fingerprints),
         state: item.state.to_string(),
@@ -442,7 +443,12 @@ fn decode_item(item: stored::CaseItem) -> Result<Item, CodecError> {
         key: item.key.into(),
         kind: required("kind", ItemKind::parse(&item.kind).ok())?,
         scope: item.scope.into(),
-        reason: Arc::new(Reason { text: item.reason, mentions, is_gap: item.is_gap }),
+        reason: Arc::new(Reason {
+            text: item.reason,
+            mentions,
+            is_gap: item.is_gap,
+            is_unsure: item.is_unsure,
+        }),
         versions: item.versions,
         fingerprints: decode_fingerprints(&item.fingerprints)?.collect(),
         state: required("state", ItemState::parse(&item.state).ok())?,

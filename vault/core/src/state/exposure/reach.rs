@@ -81,7 +81,12 @@ impl State {
             let text = format!("{UNSURE}: it existed between the backup and the restore");
             Route {
                 span: Span::new(Timestamp::default(), gap.span.until),
-                reason: Arc::new(Reason { text, mentions: Vec::new(), is_gap: true }),
+                reason: Arc::new(Reason {
+                    text,
+                    mentions: Vec::new(),
+                    is_gap: true,
+                    is_unsure: true,
+                }),
             }
         });
         reach
@@ -139,7 +144,7 @@ impl Reach {
     ) -> Option<(Party, Route)> {
         let step = format!("{UNSURE}: no one adopted the access that it gave to {holder}");
         let scope = gift.names().map_or("*", Names::as_str);
-        let route = route.then(span, &step, Some((Kind::Access, scope)));
+        let route = route.then(span, &step, Some((Kind::Access, scope))).unsure();
         if let Target::Names(names, role) = gift
             && role.is_none_or(is_tracked)
         {
@@ -226,7 +231,7 @@ impl Reach {
         for (route, period, doubt) in self.candidates(sighting) {
             let Some(overlap) = route.span.overlap(period) else { continue };
             match doubt.or_else(|| overlap.is_merged.then_some(imprecision)) {
-                None if route.reason.text.contains(UNSURE) => gift = Some(route),
+                None if route.reason.is_unsure => gift = Some(route),
                 None => return Some(Arc::clone(&route.reason)),
                 Some(doubt) => doubtful = doubtful.or(Some((route, doubt))),
             }
@@ -239,7 +244,7 @@ impl Reach {
             return gap.map(|gap| Arc::clone(&gap.reason));
         };
         let text = format!("{UNSURE}, because {doubt}: {}", route.reason.text);
-        Some(Arc::new(Reason { text, ..Reason::clone(&route.reason) }))
+        Some(Arc::new(Reason { text, is_unsure: true, ..Reason::clone(&route.reason) }))
     }
 
     /// Returns the routes to a place, each with the period in which it led to the value, and the
@@ -363,6 +368,11 @@ impl Route {
         reason.text += step;
         reason.mentions.extend(mention.map(|(kind, name)| (kind, name.to_owned())));
         Self { span, reason: Arc::new(reason) }
+    }
+
+    pub(super) fn unsure(mut self) -> Self {
+        Arc::make_mut(&mut self.reason).is_unsure = true;
+        self
     }
 
     /// Adds the period to the explanation.

@@ -289,7 +289,7 @@ impl State {
 
     fn gap_entry(&self, reach: &Reach) -> Option<Entry> {
         let gap = self.exposure.gap.as_ref().filter(|_| reach.has_gap())?;
-        let reason = Arc::new(Reason { text: gap.describe(), mentions: Vec::new(), is_gap: true });
+        let reason = Arc::new(Reason { text: gap.describe(), is_gap: true, ..Reason::default() });
         let remedy = "coffer exposure accept-gap --reason TEXT";
         Some(Entry::for_cluster("cluster:restore", ItemKind::Gap, &reason, remedy))
     }

@@ -84,15 +84,15 @@ impl SecretItems {
             Item::new(&key, kind, secret.name.shared(), Arc::clone(&reason))
         });
 
-        let is_unsure = |reason: &Reason| reason.text.contains(UNSURE);
-        let has_doubt = is_unsure(&item.reason) || is_unsure(&reason);
+        let has_doubt = item.reason.is_unsure || reason.is_unsure;
         // The current version matters most.
         if !reason.is_gap && (item.reason.is_gap || number == secret.current()) {
             item.reason = reason;
         }
-        if has_doubt && !is_unsure(&item.reason) {
-            Arc::make_mut(&mut item.reason).text =
-                format!("{} ({UNSURE} for some of these versions)", item.reason.text);
+        if has_doubt && !item.reason.is_unsure {
+            let reason = Arc::make_mut(&mut item.reason);
+            reason.text = format!("{} ({UNSURE} for some of these versions)", reason.text);
+            reason.is_unsure = true;
         }
 
         item.versions.push(number);

@@ -55,7 +55,7 @@ impl State {
             if let Some(span) = lasting.overlap(period) {
                 let verb = format!("{UNSURE}: could set a variable of");
                 let start = Route { span, reason: Arc::default() };
-                reach.add_workload(party, start.toward(span, &verb, party));
+                reach.add_workload(party, start.toward(span, &verb, party).unsure());
             }
 
             // The variables of a workload that is gone need no review.

@@ -30,7 +30,7 @@ fn item() -> Item {
         key: "key".into(),
         kind: ItemKind::Duplicate,
         scope: "db".into(),
-        reason: Arc::new(Reason { text: "text".into(), mentions, is_gap: true }),
+        reason: Arc::new(Reason { text: "text".into(), mentions, is_gap: true, is_unsure: false }),
         versions: vec![1, 2],
         fingerprints: vec![Fingerprint(3)],
         state: ItemState::Accepted,
