@@ -127,7 +127,7 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "voter_that_cannot_store_a_snapshot_is_reported",
     ),
-    urgent("{NO_LEADER}{}: changes fail", &["CofferNoLeader"], LOSSES),
+    urgent("there is no leader{}: changes fail", &["CofferNoLeader"], LOSSES),
     urgent("this manager cannot serve reads", &[], SLOW),
     urgent("manager {name} is unreachable", &["CofferManagerSilent"], LOSSES),
     urgent("the certificate of manager {name} has expired", &["CofferCertificateEnds"], ALONE),

@@ -91,7 +91,7 @@ impl Client {
 
 fn lacks_leader(status: Result<Response<v1::StatusResponse>, Status>) -> bool {
     status.is_ok_and(|status| {
-        status.get_ref().warnings.iter().any(|warning| warning.text.starts_with(NO_LEADER))
+        status.get_ref().warnings.iter().any(|warning| warning.id.starts_with(NO_LEADER))
     })
 }
 

@@ -273,7 +273,7 @@ impl Swarm for FakeService {
     async fn status(&self, _: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
         let initialized = self.state().initialized;
         let warning = v1::Warning {
-            id: String::new(),
+            id: "no-leader/host".to_owned(),
             text: "there is no leader".to_owned(),
             hint: "start managers".to_owned(),
             urgent: true,

@@ -46,8 +46,8 @@ pub use time::TimeFacts;
 pub use topic::Topic;
 pub(crate) use webhook::leaderless_warnings;
 
-/// The prefix of the missing-leader warning. The CLI matches on this text.
-pub const NO_LEADER: &str = "there is no leader";
+/// The kind of the missing-leader warning, which is the first part of its ID.
+pub const NO_LEADER: &str = "no-leader";
 const SCHEDULE_BACKUPS: &str =
     "coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /path";
 /// The maximum number of clients listed in one warning.

@@ -57,14 +57,14 @@ pub(super) fn warn_about_consensus(facts: &HealthFacts, warnings: &mut Vec<Warni
         None => warnings.push(warning(
             true,
             format!(
-                "{NO_LEADER}{}: changes fail, and so do reads without --stale",
+                "there is no leader{}: changes fail, and so do reads without --stale",
                 describe_missing_managers(&facts.missing)
             ),
             format!(
                 "{}start managers until more than half of them are running. If their addresses have changed, use --advertise-addr and --manager-addr. If they are lost for good, run: coffer cluster init --force-new-cluster",
                 unlock_hint(facts, "each manager that restarted")
             ),
-            Topic::for_manager("no-leader", &facts.hostname),
+            Topic::for_manager(NO_LEADER, &facts.hostname),
         )),
     }
 }
