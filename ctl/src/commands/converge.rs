@@ -41,11 +41,12 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
     let (mut service, mut tasks) = changes.changed().await?;
 
     loop {
-        for line in progress.observe(&service, &tasks).into_iter().filter(|_| !quiet) {
+        let [problems, counts] = progress.observe(&service, &tasks);
+        if !quiet {
             // On a terminal, progress lines overwrite each other. Errors and scheduling problems
             // stay on the screen.
-            let is_transient = line.starts_with("overall progress:") || line.starts_with("verify:");
-            if is_transient { display.show(&line) } else { out::line(line) }?;
+            problems.into_iter().try_for_each(out::line)?;
+            counts.iter().try_for_each(|line| display.show(line))?;
         }
 
         if let Some(paused) = paused_error(&service) {
@@ -120,8 +121,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Records the current tasks and returns any new progress lines.
-    fn observe(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
+    /// Records the current tasks and returns the new lines about problems, and about progress.
+    fn observe(&mut self, service: &Service, tasks: &[Task]) -> [Vec<String>; 2] {
         let mut lines = Vec::new();
 
         if let Some(update) = &service.update
@@ -156,17 +157,17 @@ impl Progress {
         }
 
         if self.counted.replace((ready, desired)) == Some((ready, desired)) {
-            return lines;
+            return [lines, Vec::new()];
         }
         let suffix = if service.job.is_some() { " completed" } else { "" };
-        lines.push(format!("overall progress: {ready} out of {desired} tasks{suffix}"));
+        let mut counts = vec![format!("overall progress: {ready} out of {desired} tasks{suffix}")];
         if self.is_complete {
             // Round up to whole seconds.
             let secs = monitor_period(service).as_millis().div_ceil(1_000);
-            lines
+            counts
                 .push(format!("verify: Waiting {secs} seconds to verify that tasks are stable..."));
         }
-        lines
+        [lines, counts]
     }
 }
 
@@ -279,7 +280,11 @@ mod tests {
         .into_iter()
         .enumerate()
         {
-            assert_eq!(progress.observe(&service(2, None), &tasks), expected, "step {step}");
+            assert_eq!(
+                progress.observe(&service(2, None), &tasks).concat(),
+                expected,
+                "step {step}"
+            );
         }
         assert!(progress.is_complete);
     }
@@ -297,7 +302,7 @@ mod tests {
     #[test]
     fn zero_replica_service_converges_immediately() {
         let mut progress = Progress::default();
-        let lines = progress.observe(&service(0, None), &[]);
+        let lines = progress.observe(&service(0, None), &[]).concat();
         assert_eq!(lines.first().map(String::as_str), Some("overall progress: 0 out of 0 tasks"));
         assert!(progress.is_complete);
     }
@@ -305,7 +310,7 @@ mod tests {
     #[test]
     fn rollback_is_reported_and_pause_stops_waiting() {
         let rolling_back = service(1, Some(Stage::Running));
-        let lines = Progress::default().observe(&rolling_back, &[]);
+        let lines = Progress::default().observe(&rolling_back, &[]).concat();
         assert_eq!(lines, ["rollback: task x", "overall progress: 0 out of 1 tasks"]);
         assert_eq!(paused_error(&rolling_back), None);
         let message = paused_error(&service(1, Some(Stage::Paused))).unwrap().to_string();

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use coffer_core::service::Keyword;
-use coffer_core::service::task::TaskState;
+use coffer_core::service::task::{START_FAILED, TaskState};
 use coffer_core::state::filter::KeyValueFilters;
 use coffer_proto::v1::Task;
 use coffer_service_spec::Service;
@@ -38,9 +38,6 @@ const SHORT_ERROR: usize = 30;
 
 /// The display width of a startup or certificate error, which needs more room to be useful.
 const SHORT_REASON: usize = 80;
-
-/// The prefix of startup errors. It is stripped because the task's state says the same.
-const NOT_STARTED: &str = "starting the task failed: ";
 
 /// The text shown when an old task's command is unknown, because the cluster keeps only a service's
 /// current and previous specs.
@@ -205,7 +202,7 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
         |text: &str, max| if style.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
 
     // Never truncate a pending task's reason, since it tells the user what to fix.
-    let error = task.error.strip_prefix(NOT_STARTED).unwrap_or(&task.error);
+    let error = task.error.strip_prefix(&format!("{START_FAILED}: ")).unwrap_or(&task.error);
     let error = match task.current() {
         TaskState::Pending => error.to_owned(),
         TaskState::Rejected | TaskState::Running => truncate(error, SHORT_REASON),
@@ -348,7 +345,7 @@ mod tests {
             error: "e".repeat(90),
             ..task("b", 2, rejected.current(), rejected.desired(), 10)
         };
-        let rejected = Task { error: format!("{NOT_STARTED}{reason}"), ..rejected };
+        let rejected = Task { error: format!("{START_FAILED}: {reason}"), ..rejected };
         let style = RowStyle { now: SEC, no_trunc: false, indent: true };
         let rows = task_rows(vec![rejected, long], &style);
         assert_eq!(rows[0].cells[6], format!("\"{reason}\""));

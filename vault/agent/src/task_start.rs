@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::Assignment;
-use coffer_core::service::task::ContainerStatus;
+use coffer_core::service::task::{ContainerStatus, START_FAILED};
 use coffer_core::service::{
     ContainerError, ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, SpecError,
     TaskSpec,
@@ -74,13 +74,13 @@ pub(super) enum RunError {
     Links(#[from] SpecError),
     #[error("target {0}: {1}")]
     Target(String, FileNameError),
-    #[error("starting the task failed")]
+    #[error("{START_FAILED}")]
     Delivery(#[from] DeliveryError),
-    #[error("starting the task failed")]
+    #[error("{START_FAILED}")]
     Admit(#[source] std::io::Error),
-    #[error("starting the task failed")]
+    #[error("{START_FAILED}")]
     Launch(#[from] LaunchError),
-    #[error("starting the task failed")]
+    #[error("{START_FAILED}")]
     Replace(#[source] ReplaceError),
 }
 

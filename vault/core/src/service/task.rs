@@ -9,6 +9,8 @@ use crate::labels::Labels;
 use crate::service::{Port, Reserved};
 use crate::time::Timestamp;
 
+/// The first words of a startup error, which lists of tasks leave out: the state says the same.
+pub const START_FAILED: &str = "starting the task failed";
 /// A Docker container ID is 256 bits, written in hexadecimal.
 const CONTAINER_ID_BYTES: usize = 64;
 
