@@ -1,12 +1,13 @@
 //! Convenience accessors for `coffer.v1` messages.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use crate::v1;
 
-/// Maps each enum variant to the name shown to users and Docker clients.
+/// Maps each enum variant to the word shown to users and to the clients of compatibility APIs.
 macro_rules! words {
-    ($($name:ident { $($variant:ident: $word:literal),+ })+) => {$(
+    ($name:ident { $($variant:ident: $word:literal),+ }) => {
         impl v1::$name {
             /// Returns the variant's display name.
             pub fn word(self) -> &'static str {
@@ -20,19 +21,16 @@ macro_rules! words {
                 [$(Self::$variant),+].into_iter().find(|variant| variant.word() == word)
             }
         }
-    )+};
+
+        impl fmt::Display for v1::$name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(self.word())
+            }
+        }
+    };
 }
 
-words! {
-    NodeRole { Worker: "worker", Manager: "manager" }
-    Availability { Active: "active", Pause: "pause", Drain: "drain" }
-    NodeState { Unknown: "unknown", Down: "down", Ready: "ready", Disconnected: "disconnected" }
-    Reachability { Unknown: "unknown", Unreachable: "unreachable", Reachable: "reachable" }
-    TokenStatus { Valid: "good", Expired: "expired", UsedUp: "used up", Revoked: "revoked" }
-    CertificateKind {
-        Unknown: "unknown", Authority: "root", Cross: "cross", Worker: "worker", Manager: "manager"
-    }
-}
+include!("generated/words.rs");
 
 impl v1::Secret {
     /// Returns the value's spec, or an empty spec if it has none.
@@ -43,5 +41,18 @@ impl v1::Secret {
             template_driver: String::new(),
         };
         self.spec.as_ref().unwrap_or(&EMPTY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_follow_the_names_of_values() {
+        assert_eq!(v1::TokenStatus::UsedUp.word(), "used up");
+        assert_eq!(v1::TokenStatus::from_word("good"), Some(v1::TokenStatus::Good));
+        assert_eq!(v1::KvMark::Unspecified.word(), "");
+        assert_eq!(format!("{:6}|", v1::CertificateKind::Root), "root  |");
     }
 }

@@ -67,7 +67,7 @@ async fn find(
 ) -> Result<Option<Existing<()>>, Failure> {
     let exists = client.tokens().await?.iter().any(|token| {
         let ttl_ns = token.expires_at.map_or(0, |end| end.abs_diff(token.created_at));
-        (token.role(), token.status()) == (role, TokenStatus::Valid)
+        (token.role(), token.status()) == (role, TokenStatus::Good)
             && (token.uses_max, ttl_ns / 1_000_000_000) == (args.uses.map(Into::into), args.ttl)
     });
     Ok(exists.then_some(Existing { result: (), settings: Vec::new() }))
@@ -162,7 +162,7 @@ mod tests {
 
     fn token(expires_at: Option<i64>, uses_max: Option<u32>) -> Token {
         let role = NodeRole::Manager.into();
-        let status = TokenStatus::Valid.into();
+        let status = TokenStatus::Good.into();
         let id = "t".into();
         let created_at = 0;
         let uses = 1;

@@ -3452,7 +3452,7 @@ pub struct LogsChunk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TokenStatus {
-    Valid = 0,
+    Good = 0,
     Expired = 1,
     UsedUp = 2,
     Revoked = 3,
@@ -3464,7 +3464,7 @@ impl TokenStatus {
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Valid => "TOKEN_STATUS_VALID",
+            Self::Good => "TOKEN_STATUS_GOOD",
             Self::Expired => "TOKEN_STATUS_EXPIRED",
             Self::UsedUp => "TOKEN_STATUS_USED_UP",
             Self::Revoked => "TOKEN_STATUS_REVOKED",
@@ -3473,7 +3473,7 @@ impl TokenStatus {
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "TOKEN_STATUS_VALID" => Some(Self::Valid),
+            "TOKEN_STATUS_GOOD" => Some(Self::Good),
             "TOKEN_STATUS_EXPIRED" => Some(Self::Expired),
             "TOKEN_STATUS_USED_UP" => Some(Self::UsedUp),
             "TOKEN_STATUS_REVOKED" => Some(Self::Revoked),
@@ -3485,7 +3485,7 @@ impl TokenStatus {
 #[repr(i32)]
 pub enum CertificateKind {
     Unknown = 0,
-    Authority = 1,
+    Root = 1,
     Worker = 2,
     Manager = 3,
     /// A root that is cross-signed by another root.
@@ -3499,7 +3499,7 @@ impl CertificateKind {
     pub fn as_str_name(&self) -> &'static str {
         match self {
             Self::Unknown => "CERTIFICATE_KIND_UNKNOWN",
-            Self::Authority => "CERTIFICATE_KIND_AUTHORITY",
+            Self::Root => "CERTIFICATE_KIND_ROOT",
             Self::Worker => "CERTIFICATE_KIND_WORKER",
             Self::Manager => "CERTIFICATE_KIND_MANAGER",
             Self::Cross => "CERTIFICATE_KIND_CROSS",
@@ -3509,7 +3509,7 @@ impl CertificateKind {
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
             "CERTIFICATE_KIND_UNKNOWN" => Some(Self::Unknown),
-            "CERTIFICATE_KIND_AUTHORITY" => Some(Self::Authority),
+            "CERTIFICATE_KIND_ROOT" => Some(Self::Root),
             "CERTIFICATE_KIND_WORKER" => Some(Self::Worker),
             "CERTIFICATE_KIND_MANAGER" => Some(Self::Manager),
             "CERTIFICATE_KIND_CROSS" => Some(Self::Cross),

@@ -92,7 +92,7 @@ fn message(record: &Record, is_cross: bool) -> v1::Certificate {
     let (node, kind) = match subject {
         Subject::Unread => (String::new(), v1::CertificateKind::Unknown),
         Subject::Authority if is_cross => (String::new(), v1::CertificateKind::Cross),
-        Subject::Authority => (String::new(), v1::CertificateKind::Authority),
+        Subject::Authority => (String::new(), v1::CertificateKind::Root),
         Subject::Node { id, role: Role::Worker } => (id.clone(), v1::CertificateKind::Worker),
         Subject::Node { id, role: Role::Manager } => (id.clone(), v1::CertificateKind::Manager),
     };

@@ -74,7 +74,7 @@ fn token_message(token: &Token, now: Timestamp) -> v1::Token {
         Role::Manager => v1::NodeRole::Manager,
     };
     let status = match token.status(now) {
-        JoinTokenStatus::Valid => v1::TokenStatus::Valid,
+        JoinTokenStatus::Valid => v1::TokenStatus::Good,
         JoinTokenStatus::Expired => v1::TokenStatus::Expired,
         JoinTokenStatus::UsedUp => v1::TokenStatus::UsedUp,
         JoinTokenStatus::Revoked => v1::TokenStatus::Revoked,

@@ -1,0 +1,15 @@
+words!(SessionKind { Other: "other", AccessToken: "access token", TokenLogin: "token login", JwtLogin: "jwt login", Child: "child" });
+words!(TokenStatus { Good: "good", Expired: "expired", UsedUp: "used up", Revoked: "revoked" });
+words!(CertificateKind { Unknown: "unknown", Root: "root", Worker: "worker", Manager: "manager", Cross: "cross" });
+words!(NodeRole { Worker: "worker", Manager: "manager" });
+words!(NodeState { Unknown: "unknown", Down: "down", Ready: "ready", Disconnected: "disconnected" });
+words!(Availability { Active: "active", Pause: "pause", Drain: "drain" });
+words!(Reachability { Unknown: "unknown", Unreachable: "unreachable", Reachable: "reachable" });
+words!(RootPhase { Prepared: "prepared", Trusting: "trusting", Reissuing: "reissuing", Retiring: "retiring", Withdrawing: "withdrawing" });
+words!(ChangeState { Done: "done", Stale: "stale", Unconfirmed: "unconfirmed", Waiting: "waiting", Blocked: "blocked", Failed: "failed" });
+words!(TaskState { New: "new", Pending: "pending", Assigned: "assigned", Accepted: "accepted", Preparing: "preparing", Ready: "ready", Starting: "starting", Running: "running", Complete: "complete", Shutdown: "shutdown", Failed: "failed", Rejected: "rejected", Remove: "remove", Orphaned: "orphaned" });
+words!(LogStream { Unknown: "unknown", Stdout: "stdout", Stderr: "stderr" });
+words!(KvMark { Unspecified: "", Delete: "delete", Undelete: "undelete", Destroy: "destroy" });
+words!(CaFile { Chain: "chain", CrlDer: "crl der", CrlPem: "crl pem" });
+words!(CertRotationPhase { None: "none", Distributing: "distributing", Reissuing: "reissuing" });
+words!(CertRotation { Signer: "signer", Root: "root", Compromised: "compromised", Continue: "continue", Finish: "finish", Abort: "abort" });
