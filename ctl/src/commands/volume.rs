@@ -12,7 +12,7 @@ use coffer_core::service::{ServiceSpec, TaskSpec};
 use coffer_proto::api;
 use coffer_proto::v1::{
     ChangeState, EvictVolumeRequest, RemoveVolumeRequest, UpdateVolumeRequest, Volume, VolumeNode,
-    VolumePlacement, VolumeSpec,
+    VolumePlacement, VolumeSpec, VolumeState,
 };
 use coffer_service_spec::message::{decode_volume, encode_volume};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -240,7 +240,10 @@ pub(super) async fn wait_for_nodes(
     name: &str,
 ) -> Result<Volume, Failure> {
     let is_pending = |volume: &Volume| {
-        volume.nodes.iter().any(|node| ["updating", "removing"].contains(&node.state.as_str()))
+        volume
+            .nodes
+            .iter()
+            .any(|node| matches!(node.state(), VolumeState::Updating | VolumeState::Removing))
     };
     let summary = |volume: &Volume| {
         format!("Volume {name} is ready on {} of {} nodes.", volume.ready_nodes, volume.total_nodes)
@@ -279,7 +282,7 @@ pub(super) async fn wait_for_nodes(
             out::progress(summary(&volume))?;
         }
         show::warn_about_nodes(&volume);
-        if volume.state == "failed" || is_pending(&volume) {
+        if volume.state() == VolumeState::Failed || is_pending(&volume) {
             return Err(Failure::new(format_args!(
                 "the change was saved, and the nodes keep trying: see 'coffer volume inspect --pretty {name}'"
             )));

@@ -1247,9 +1247,8 @@ pub struct RotationStatus {
     pub author: ::prost::alloc::string::String,
     #[prost(bool, tag = "8")]
     pub is_paused: bool,
-    /// "idle", "waiting", "testing", "canary" or "halted".
-    #[prost(string, tag = "9")]
-    pub step: ::prost::alloc::string::String,
+    #[prost(enumeration = "RoundStep", tag = "9")]
+    pub step: i32,
     /// The number of rounds that succeeded, and when the last of them did.
     #[prost(uint64, tag = "10")]
     pub rounds: u64,
@@ -1297,6 +1296,44 @@ pub struct ScheduledSecretRequest {
     /// For `StartRound`: finishes the round without waiting for its holders.
     #[prost(bool, tag = "2")]
     pub force: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RoundStep {
+    Unspecified = 0,
+    Idle = 1,
+    Waiting = 2,
+    Testing = 3,
+    Canary = 4,
+    Halted = 5,
+}
+impl RoundStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ROUND_STEP_UNSPECIFIED",
+            Self::Idle => "ROUND_STEP_IDLE",
+            Self::Waiting => "ROUND_STEP_WAITING",
+            Self::Testing => "ROUND_STEP_TESTING",
+            Self::Canary => "ROUND_STEP_CANARY",
+            Self::Halted => "ROUND_STEP_HALTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROUND_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "ROUND_STEP_IDLE" => Some(Self::Idle),
+            "ROUND_STEP_WAITING" => Some(Self::Waiting),
+            "ROUND_STEP_TESTING" => Some(Self::Testing),
+            "ROUND_STEP_CANARY" => Some(Self::Canary),
+            "ROUND_STEP_HALTED" => Some(Self::Halted),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
@@ -2503,9 +2540,8 @@ pub struct SuggestedRollback {
 pub struct Canary {
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// "running", "passed", "untested", "failed" or "aborted".
-    #[prost(string, tag = "2")]
-    pub state: ::prost::alloc::string::String,
+    #[prost(enumeration = "CanaryState", tag = "2")]
+    pub state: i32,
     /// The reason for the failure.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
@@ -2522,9 +2558,8 @@ pub struct LaggingHolder {
     pub holder: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// "failing", "behind", "stale", "delivered" or "opened".
-    #[prost(string, tag = "5")]
-    pub state: ::prost::alloc::string::String,
+    #[prost(enumeration = "HolderState", tag = "5")]
+    pub state: i32,
     /// Set if it was signaled, and so should open the new version at any moment.
     #[prost(bool, tag = "7")]
     pub is_signaled: bool,
@@ -3707,6 +3742,118 @@ impl ChangeState {
             "CHANGE_STATE_WAITING" => Some(Self::Waiting),
             "CHANGE_STATE_BLOCKED" => Some(Self::Blocked),
             "CHANGE_STATE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CanaryState {
+    Unspecified = 0,
+    Running = 1,
+    Passed = 2,
+    Untested = 3,
+    Failed = 4,
+    Aborted = 5,
+}
+impl CanaryState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CANARY_STATE_UNSPECIFIED",
+            Self::Running => "CANARY_STATE_RUNNING",
+            Self::Passed => "CANARY_STATE_PASSED",
+            Self::Untested => "CANARY_STATE_UNTESTED",
+            Self::Failed => "CANARY_STATE_FAILED",
+            Self::Aborted => "CANARY_STATE_ABORTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CANARY_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CANARY_STATE_RUNNING" => Some(Self::Running),
+            "CANARY_STATE_PASSED" => Some(Self::Passed),
+            "CANARY_STATE_UNTESTED" => Some(Self::Untested),
+            "CANARY_STATE_FAILED" => Some(Self::Failed),
+            "CANARY_STATE_ABORTED" => Some(Self::Aborted),
+            _ => None,
+        }
+    }
+}
+/// `coffer_core::service::holder` describes the states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HolderState {
+    Unspecified = 0,
+    Delivered = 1,
+    Opened = 2,
+    Stale = 3,
+    Behind = 4,
+    Failing = 5,
+}
+impl HolderState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HOLDER_STATE_UNSPECIFIED",
+            Self::Delivered => "HOLDER_STATE_DELIVERED",
+            Self::Opened => "HOLDER_STATE_OPENED",
+            Self::Stale => "HOLDER_STATE_STALE",
+            Self::Behind => "HOLDER_STATE_BEHIND",
+            Self::Failing => "HOLDER_STATE_FAILING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOLDER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "HOLDER_STATE_DELIVERED" => Some(Self::Delivered),
+            "HOLDER_STATE_OPENED" => Some(Self::Opened),
+            "HOLDER_STATE_STALE" => Some(Self::Stale),
+            "HOLDER_STATE_BEHIND" => Some(Self::Behind),
+            "HOLDER_STATE_FAILING" => Some(Self::Failing),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HolderKind {
+    Unspecified = 0,
+    Task = 1,
+    Volume = 2,
+    Container = 3,
+    Unit = 4,
+}
+impl HolderKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HOLDER_KIND_UNSPECIFIED",
+            Self::Task => "HOLDER_KIND_TASK",
+            Self::Volume => "HOLDER_KIND_VOLUME",
+            Self::Container => "HOLDER_KIND_CONTAINER",
+            Self::Unit => "HOLDER_KIND_UNIT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOLDER_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "HOLDER_KIND_TASK" => Some(Self::Task),
+            "HOLDER_KIND_VOLUME" => Some(Self::Volume),
+            "HOLDER_KIND_CONTAINER" => Some(Self::Container),
+            "HOLDER_KIND_UNIT" => Some(Self::Unit),
             _ => None,
         }
     }
@@ -9611,9 +9758,8 @@ pub struct RolloutGroup {
 /// A task, container or systemd unit that holds a version or should, or a volume's copy that is behind.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutHolder {
-    /// "task", "volume", "container" or "unit".
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
+    #[prost(enumeration = "HolderKind", tag = "1")]
+    pub kind: i32,
     /// The name, the node and the reason are empty if the caller may not see the service.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
@@ -9631,9 +9777,8 @@ pub struct RolloutHolder {
     pub also_held: ::prost::alloc::vec::Vec<u32>,
     #[prost(bool, tag = "8")]
     pub is_canary: bool,
-    /// "failing", "behind", "stale", "delivered" or "opened".
-    #[prost(string, tag = "9")]
-    pub state: ::prost::alloc::string::String,
+    #[prost(enumeration = "HolderState", tag = "9")]
+    pub state: i32,
     /// Whether it was granted a fixed version or a label other than `current`.
     #[prost(bool, tag = "10")]
     pub is_exempt: bool,
@@ -9766,9 +9911,9 @@ pub struct Volume {
     /// not see one of its secrets and configs.
     #[prost(bool, tag = "6")]
     pub is_hidden: bool,
-    /// The most serious state of any node, or "unplaced".
-    #[prost(string, tag = "7")]
-    pub state: ::prost::alloc::string::String,
+    /// The most serious state of any node, or `UNPLACED`.
+    #[prost(enumeration = "VolumeState", tag = "7")]
+    pub state: i32,
     #[prost(uint32, tag = "8")]
     pub ready_nodes: u32,
     #[prost(uint32, tag = "9")]
@@ -9797,9 +9942,8 @@ pub struct VolumeNode {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub hostname: ::prost::alloc::string::String,
-    /// "failed", "retained", "down", "updating", "removing" or "ready".
-    #[prost(string, tag = "3")]
-    pub state: ::prost::alloc::string::String,
+    #[prost(enumeration = "VolumeState", tag = "3")]
+    pub state: i32,
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
@@ -9811,25 +9955,24 @@ pub struct VolumeNode {
 pub struct VolumeHolder {
     #[prost(string, tag = "1")]
     pub node_hostname: ::prost::alloc::string::String,
-    /// "container" or "unit".
-    #[prost(string, tag = "2")]
-    pub kind: ::prost::alloc::string::String,
+    /// A container or a unit.
+    #[prost(enumeration = "HolderKind", tag = "2")]
+    pub kind: i32,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
     pub held: ::prost::alloc::vec::Vec<HeldVersion>,
-    /// "nothing", "signal" or "restart".
-    #[prost(string, tag = "5")]
-    pub on_rotation: ::prost::alloc::string::String,
-    /// "current" or "outdated", or empty if the holder holds no certificate.
-    #[prost(string, tag = "6")]
-    pub certificates: ::prost::alloc::string::String,
+    #[prost(enumeration = "OnRotation", tag = "5")]
+    pub on_rotation: i32,
+    /// Unspecified if the holder holds no certificate.
+    #[prost(enumeration = "HeldCertificates", tag = "6")]
+    pub certificates: i32,
     /// The number of versions that are not the desired ones. The certificates count as one.
     #[prost(uint32, tag = "7")]
     pub outdated: u32,
-    /// Its most serious state for any file: "failing", "behind", "stale", "opened" or "delivered".
-    #[prost(string, tag = "8")]
-    pub state: ::prost::alloc::string::String,
+    /// Its most serious state for any file.
+    #[prost(enumeration = "HolderState", tag = "8")]
+    pub state: i32,
     /// The reason for the state, and what to do about it.
     #[prost(string, tag = "9")]
     pub reason: ::prost::alloc::string::String,
@@ -9895,6 +10038,111 @@ pub struct RemoveVolumeRequest {
     /// Removes the volume even if it is in use.
     #[prost(bool, tag = "2")]
     pub force: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumeState {
+    Unspecified = 0,
+    Unplaced = 1,
+    Failed = 2,
+    Retained = 3,
+    Down = 4,
+    Updating = 5,
+    Removing = 6,
+    Ready = 7,
+}
+impl VolumeState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VOLUME_STATE_UNSPECIFIED",
+            Self::Unplaced => "VOLUME_STATE_UNPLACED",
+            Self::Failed => "VOLUME_STATE_FAILED",
+            Self::Retained => "VOLUME_STATE_RETAINED",
+            Self::Down => "VOLUME_STATE_DOWN",
+            Self::Updating => "VOLUME_STATE_UPDATING",
+            Self::Removing => "VOLUME_STATE_REMOVING",
+            Self::Ready => "VOLUME_STATE_READY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "VOLUME_STATE_UNPLACED" => Some(Self::Unplaced),
+            "VOLUME_STATE_FAILED" => Some(Self::Failed),
+            "VOLUME_STATE_RETAINED" => Some(Self::Retained),
+            "VOLUME_STATE_DOWN" => Some(Self::Down),
+            "VOLUME_STATE_UPDATING" => Some(Self::Updating),
+            "VOLUME_STATE_REMOVING" => Some(Self::Removing),
+            "VOLUME_STATE_READY" => Some(Self::Ready),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum OnRotation {
+    Unspecified = 0,
+    Nothing = 1,
+    Signal = 2,
+    Restart = 3,
+}
+impl OnRotation {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ON_ROTATION_UNSPECIFIED",
+            Self::Nothing => "ON_ROTATION_NOTHING",
+            Self::Signal => "ON_ROTATION_SIGNAL",
+            Self::Restart => "ON_ROTATION_RESTART",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ON_ROTATION_UNSPECIFIED" => Some(Self::Unspecified),
+            "ON_ROTATION_NOTHING" => Some(Self::Nothing),
+            "ON_ROTATION_SIGNAL" => Some(Self::Signal),
+            "ON_ROTATION_RESTART" => Some(Self::Restart),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HeldCertificates {
+    Unspecified = 0,
+    Current = 1,
+    Outdated = 2,
+}
+impl HeldCertificates {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HELD_CERTIFICATES_UNSPECIFIED",
+            Self::Current => "HELD_CERTIFICATES_CURRENT",
+            Self::Outdated => "HELD_CERTIFICATES_OUTDATED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HELD_CERTIFICATES_UNSPECIFIED" => Some(Self::Unspecified),
+            "HELD_CERTIFICATES_CURRENT" => Some(Self::Current),
+            "HELD_CERTIFICATES_OUTDATED" => Some(Self::Outdated),
+            _ => None,
+        }
+    }
 }
 pub mod volumes_client {
     use tonic::codegen::http::uri::PathAndQuery;
@@ -10375,8 +10623,8 @@ pub struct TaskCert {
     #[prost(uint64, tag = "10")]
     pub reported_at: u64,
     /// As in `VolumeHolder`. For a volume, these describe the holder with the most serious state.
-    #[prost(string, tag = "11")]
-    pub state: ::prost::alloc::string::String,
+    #[prost(enumeration = "HolderState", tag = "11")]
+    pub state: i32,
     #[prost(string, tag = "12")]
     pub reason: ::prost::alloc::string::String,
 }

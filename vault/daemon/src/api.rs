@@ -16,6 +16,7 @@ mod connection_slots;
 pub(crate) mod convert;
 mod dispatch;
 mod dns;
+mod enums;
 mod errors;
 mod expiry;
 mod handshake;

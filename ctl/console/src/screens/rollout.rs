@@ -6,7 +6,10 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use coffer_core::service::holder::HolderState;
 use coffer_proto::v1::rollouts_client::RolloutsClient;
-use coffer_proto::v1::{self, ChangeState, RolloutGroup, RolloutHolder, RolloutTally};
+use coffer_proto::v1::{
+    self, CanaryState, ChangeState, HolderKind, RolloutGroup, RolloutHolder, RolloutTally,
+    RoundStep,
+};
 use tonic::{Response, Status, Streaming};
 
 use crate::cluster::{Channel, Cluster};
@@ -173,7 +176,7 @@ impl Row {
         let tally = group.tally.unwrap_or_default();
 
         // A volume's copy that is behind gets a reason, but no block, because it is not a holder.
-        let holders = group.holders.iter().filter(|holder| holder.kind != "volume");
+        let holders = group.holders.iter().filter(|holder| holder.kind() != HolderKind::Volume);
         let listed_count = u64::try_from(holders.clone().count()).unwrap_or(u64::MAX);
         let to_block = |holder: &RolloutHolder| Block {
             look: BlockStyle::of(holder, target),
@@ -196,15 +199,15 @@ impl Row {
 
 impl BlockStyle {
     fn of(holder: &RolloutHolder, target: u32) -> Self {
-        match holder.state.as_str() {
-            "failing" => Self::Failing,
-            "behind" if holder.needs_operator => Self::Blocked,
-            "behind" => Self::Behind,
-            "stale" => Self::Stale,
+        match holder.state() {
+            v1::HolderState::Failing => Self::Failing,
+            v1::HolderState::Behind if holder.needs_operator => Self::Blocked,
+            v1::HolderState::Behind => Self::Behind,
+            v1::HolderState::Stale => Self::Stale,
             _ if holder.is_exempt => Self::Exempt,
             _ if holder.is_canary => Self::Canary,
             _ if holder.desired != target => Self::Waiting,
-            "opened" => Self::Opened,
+            v1::HolderState::Opened => Self::Opened,
             _ => Self::Delivered,
         }
     }
@@ -244,8 +247,10 @@ fn headline(rollout: &v1::Rollout) -> String {
         return "Nothing holds it".to_owned();
     }
     let mut holders = rollout.groups.iter().flat_map(|group| &group.holders);
-    let total_text =
-        count(total, if holders.all(|holder| holder.kind == "task") { "task" } else { "holder" });
+    let total_text = count(
+        total,
+        if holders.all(|holder| holder.kind() == HolderKind::Task) { "task" } else { "holder" },
+    );
     let verb = if reached == 1 { "has" } else { "have" };
     format!("{} of {total_text} {verb} version {}", number(reached), rollout.target)
 }
@@ -264,14 +269,14 @@ fn remainder(tally: RolloutTally, value: Option<&v1::Secret>, is_canary: bool) -
 
 /// Reports a canary that did not pass, until a later version replaces it.
 fn canary_notice(value: &v1::Secret, now: i64) -> Option<Notice> {
-    let v1::Canary { version, state, reason, ended_at } = value.canary.as_ref()?;
+    let canary @ v1::Canary { version, reason, ended_at, .. } = value.canary.as_ref()?;
     if value.current == *version || value.versions.iter().any(|other| other.number > *version) {
         return None;
     }
-    let (tone, outcome) = match state.as_str() {
-        "failed" => (Tone::Bad, "failed and was rolled back"),
-        "untested" => (Tone::Warn, "tested nothing, and was rolled back"),
-        "aborted" => (Tone::Plain, "was aborted"),
+    let (tone, outcome) = match canary.state() {
+        CanaryState::Failed => (Tone::Bad, "failed and was rolled back"),
+        CanaryState::Untested => (Tone::Warn, "tested nothing, and was rolled back"),
+        CanaryState::Aborted => (Tone::Plain, "was aborted"),
         _ => return None,
     };
     let title = format!("The canary of version {version} {outcome}");
@@ -282,20 +287,20 @@ fn canary_notice(value: &v1::Secret, now: i64) -> Option<Notice> {
 fn pending_notice(value: &v1::Secret, target: u32) -> Option<Notice> {
     let is_pending = |version: &&v1::Version| version.labels.iter().any(|label| label == "pending");
     let number = value.versions.iter().find(is_pending)?.number;
-    let is_idle = value.rotation.as_ref().is_none_or(|schedule| schedule.step == "idle");
+    let is_idle = value.rotation.as_ref().is_none_or(|schedule| schedule.step() == RoundStep::Idle);
     let title = format!("Version {number} is pending");
     let lines = vec!["To deliver it, activate it in the list of versions below.".to_owned()];
     (is_idle && number != target).then_some(Notice { tone: Tone::Info, title, at: None, lines })
 }
 
 fn schedule_notice(value: &v1::Secret) -> Option<Notice> {
-    let v1::RotationStatus { step, problem, waits_for, .. } = value.rotation.as_ref()?;
+    let schedule @ v1::RotationStatus { problem, waits_for, .. } = value.rotation.as_ref()?;
     let tone = if problem.is_empty() { Tone::Info } else { Tone::Warn };
-    let (tone, activity) = match step.as_str() {
-        "waiting" => (tone, "is waiting to create the next version"),
-        "testing" => (tone, "is setting up and testing the next version"),
-        "canary" => (tone, "is running its canary"),
-        "halted" => (Tone::Bad, "has halted"),
+    let (tone, activity) = match schedule.step() {
+        RoundStep::Waiting => (tone, "is waiting to create the next version"),
+        RoundStep::Testing => (tone, "is setting up and testing the next version"),
+        RoundStep::Canary => (tone, "is running its canary"),
+        RoundStep::Halted => (Tone::Bad, "has halted"),
         _ if problem.is_empty() => return None,
         _ => (tone, "needs attention"),
     };
@@ -334,11 +339,12 @@ fn reasons(holders: &[RolloutHolder]) -> Vec<(String, String)> {
 }
 
 fn full_name(holder: &RolloutHolder) -> String {
-    let RolloutHolder { kind, name, node_hostname, .. } = holder;
+    let RolloutHolder { name, node_hostname, .. } = holder;
+    let kind = holder.kind();
     let canary = if holder.is_canary { " (canary)" } else { "" };
-    match kind.as_str() {
+    match kind {
         _ if name.is_empty() => format!("A {kind}{canary}"),
-        "task" => format!("{name} on {node_hostname}{canary}"),
+        HolderKind::Task => format!("{name} on {node_hostname}{canary}"),
         _ => format!("{kind} {name} on {node_hostname}{canary}"),
     }
 }

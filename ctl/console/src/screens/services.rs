@@ -13,7 +13,7 @@ use coffer_proto::v1::services_client::ServicesClient;
 use serde::Deserialize;
 
 pub(super) use self::detail::{BACKLOG_MAX, ROWS_MAX};
-pub(super) use self::volumes::state_badge;
+pub(super) use self::volumes::{holder_badge, volume_badge};
 use super::rollout::examples;
 use crate::cluster::{Cluster, call};
 use crate::error::ConsoleError;

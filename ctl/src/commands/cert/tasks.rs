@@ -190,6 +190,7 @@ fn has_failed(cert: &TaskCert, before: &[TaskCert]) -> bool {
 }
 
 fn row(cert: TaskCert) -> Row {
+    let state = cert.state().to_string();
     let expiry = Some(cert.expires_at).filter(|expires_at| *expires_at > 0);
     plain_row(vec![
         cert.serial,
@@ -197,7 +198,7 @@ fn row(cert: TaskCert) -> Row {
         cert.node,
         cert.target,
         expiry.map_or_default(format_relative_time),
-        cert.state,
+        state,
         cert.error,
         cert.reason,
         cert.task_id,

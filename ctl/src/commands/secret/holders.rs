@@ -37,11 +37,10 @@ pub(super) fn total(holder: &Holder) -> u64 {
     holder.tasks.saturating_add(holder.containers).saturating_add(holder.units)
 }
 
-pub(super) fn lagging_text(
-    LaggingHolder { version, holder, reason, state, .. }: &LaggingHolder,
-) -> String {
+pub(super) fn lagging_text(lagging: &LaggingHolder) -> String {
+    let LaggingHolder { version, holder, reason, .. } = lagging;
     let version = if *version == 0 { String::new() } else { format!(", v{version}") };
-    out::printable(&format!("{holder} ({state}{version}): {reason}"))
+    out::printable(&format!("{holder} ({}{version}): {reason}", lagging.state()))
 }
 
 /// Counts the holders of one version by state, such as `1 stale, 2 opened`.
@@ -70,9 +69,9 @@ pub(super) fn short_cell(holders: &[Holder]) -> String {
 }
 
 /// Describes the canary rollout that is in progress, or else the most recent one.
-pub(super) fn canary_text(Canary { version, state, reason, .. }: &Canary) -> String {
+pub(super) fn canary_text(canary @ Canary { version, reason, .. }: &Canary) -> String {
     let colon = if reason.is_empty() { "" } else { ": " };
-    out::printable(&format!("v{version} {state}{colon}{reason}"))
+    out::printable(&format!("v{version} {}{colon}{reason}", canary.state()))
 }
 
 /// Returns one line for each of the first few lagging holders, followed by a count of the rest.
@@ -151,13 +150,14 @@ fn version_text(version: &Version, holders: &[Holder]) -> String {
 /// Adds rollout details to an object's JSON: the canary, the lagging holders, and any "blind spots"
 /// (reasons why the list of holders may be incomplete).
 pub(super) fn add_rollout(object: &mut Value, secret: &v1::Secret) {
-    if let Some(Canary { version, state, reason, ended_at }) = &secret.canary {
+    if let Some(canary @ Canary { version, reason, ended_at, .. }) = &secret.canary {
+        let state = canary.state().word();
         let ended_at = (*ended_at != 0).then(|| human::rfc3339(*ended_at));
         object["Canary"] =
             json!({"Version": version, "State": state, "Reason": reason, "EndedAt": ended_at});
     }
     if !secret.lagging.is_empty() {
-        let fields = |lagging: &LaggingHolder| json!({"Version": lagging.version, "Holder": lagging.holder, "State": lagging.state, "Reason": lagging.reason});
+        let fields = |lagging: &LaggingHolder| json!({"Version": lagging.version, "Holder": lagging.holder, "State": lagging.state().word(), "Reason": lagging.reason});
         object["Lagging"] = secret.lagging.iter().map(fields).collect();
     }
     if !secret.holder_states.is_empty() {

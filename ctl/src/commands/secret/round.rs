@@ -6,7 +6,7 @@ use coffer_core::secret::Class;
 use coffer_core::secret::rotation::Schedule;
 use coffer_core::words::quoted;
 use coffer_proto::api;
-use coffer_proto::v1::{self, RotationStatus};
+use coffer_proto::v1::{self, RotationStatus, RoundStep};
 use tokio::time::{Instant, sleep};
 
 use super::wait::{self, CHECK_FIRST, CHECK_MAX, Goal, PROGRESS_DELAY};
@@ -156,16 +156,16 @@ fn progress(
 ) -> Result<String, RoundError> {
     let problem = out::printable(&status.problem);
     // A retry keeps the earlier failure until it succeeds.
-    let earlier_failures = if status.step == before.step { before.failures } else { 0 };
-    match status.step.as_str() {
-        "idle" => Err(RoundError::Canceled(name.to_owned())),
-        step if step == "halted" || status.failures > earlier_failures => {
+    let earlier_failures = if status.step() == before.step() { before.failures } else { 0 };
+    match status.step() {
+        RoundStep::Idle => Err(RoundError::Canceled(name.to_owned())),
+        step if step == RoundStep::Halted || status.failures > earlier_failures => {
             Err(RoundError::Failed(name.to_owned(), problem))
         }
         _ if !problem.is_empty() && status.failures == 0 => Ok(problem),
         _ if !status.waits_for.is_empty() => Ok(out::printable(&status.waits_for)),
-        "waiting" => Ok("waiting until nothing uses an older version".to_owned()),
-        "canary" => Ok("watching the canary".to_owned()),
+        RoundStep::Waiting => Ok("waiting until nothing uses an older version".to_owned()),
+        RoundStep::Canary => Ok("watching the canary".to_owned()),
         _ if status.job.is_empty() => Ok("delivering the new version as 'standby'".to_owned()),
         _ => Ok(format!("job {} is setting and testing the new version", status.job)),
     }

@@ -3,11 +3,11 @@
 use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::{self, FieldName};
-use coffer_core::secret::rotation::{PASSWORD_FIELD, RoundStep, Schedule, USERNAME_FIELD, Users};
+use coffer_core::secret::rotation::{PASSWORD_FIELD, Schedule, USERNAME_FIELD, Users};
 use coffer_core::time::format_duration;
 use coffer_core::words::quoted;
 use coffer_proto::api;
-use coffer_proto::v1::{self, RotationStatus};
+use coffer_proto::v1::{self, RotationStatus, RoundStep};
 use serde_json::{Value, json};
 
 use super::SecretError;
@@ -119,7 +119,7 @@ pub(super) fn cells(status: &RotationStatus, now: i64) -> [String; 2] {
     };
     let next = match status.next_at.saturating_sub(now) {
         _ if status.is_paused => "paused".to_owned(),
-        _ if status.step != RoundStep::Idle.display_name() => status.step.clone(),
+        _ if status.step() != RoundStep::Idle => status.step().to_string(),
         ..=0 => "due".to_owned(),
         remaining => format!("in {}", human::duration(remaining).to_lowercase()),
     };
@@ -137,7 +137,7 @@ pub(super) fn json(status: &RotationStatus) -> Value {
         "Timeout": format_duration(status.timeout_secs),
         "Author": status.author,
         "Paused": status.is_paused,
-        "Step": status.step,
+        "Step": status.step().word(),
         "Rounds": status.rounds,
         "LastAt": time(status.last_at),
         "NextAt": time(status.next_at),
@@ -158,9 +158,7 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         if status.job.is_empty() { String::new() } else { format_duration(status.timeout_secs) };
     let next_rotation = match status {
         RotationStatus { is_paused: true, .. } => "paused".to_owned(),
-        _ if status.step == RoundStep::Idle.display_name() && !status.problem.is_empty() => {
-            "stopped".to_owned()
-        }
+        _ if status.step() == RoundStep::Idle && !status.problem.is_empty() => "stopped".to_owned(),
         _ => time(status.next_at, ""),
     };
 
@@ -174,7 +172,7 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         ("Author:", status.author.clone()),
         ("Last rotation:", time(status.last_at, "never")),
         ("Next rotation:", next_rotation),
-        ("Step:", status.step.clone()),
+        ("Step:", status.step().to_string()),
         ("Failed attempts:", count(status.failures)),
         ("Next attempt:", time(status.retry_at, "")),
         ("Trouble:", status.problem.clone()),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coffer_core::secret::Class;
 use coffer_core::words::quoted;
-use coffer_proto::v1::{self, ChangeState};
+use coffer_proto::v1::{self, CanaryState, ChangeState};
 use tokio::time::{Instant, sleep};
 
 use super::holders;
@@ -149,7 +149,7 @@ fn settle_time(secret: &v1::Secret, was_failing: bool) -> Duration {
 fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     let version = secret.current;
     let canary = match secret.canary.as_ref().filter(|canary| canary.version == version) {
-        Some(canary) if canary.state == "untested" && secret.rotation.is_some() => {
+        Some(canary) if canary.state() == CanaryState::Untested && secret.rotation.is_some() => {
             "the canary tested nothing; "
         }
         _ if goal.canary => "the canary passed; ",
@@ -198,7 +198,7 @@ fn check_progress(
     let version = if version == 0 { current } else { version };
     if current != version {
         return match secret.canary.as_ref().filter(|canary| canary.version == version) {
-            Some(canary) if canary.state == "running" => {
+            Some(canary) if canary.state() == CanaryState::Running => {
                 let canary_holders =
                     secret.holders.iter().filter(|holder| holder.version == version);
                 let count: u64 = canary_holders.map(holders::total).sum();
@@ -207,10 +207,10 @@ fn check_progress(
                 );
                 Ok(Progress::Waiting(text, WaitError::CanaryRuns { class, name, version }))
             }
-            Some(canary) if canary.state == "untested" => {
+            Some(canary) if canary.state() == CanaryState::Untested => {
                 Err(WaitError::Untested { class, name, version })
             }
-            Some(canary) if canary.state != "passed" => {
+            Some(canary) if canary.state() != CanaryState::Passed => {
                 Err(WaitError::Canary { name, outcome: holders::canary_text(canary), current })
             }
             Some(_) | None => Err(WaitError::Replaced { name, version, current }),

@@ -6,7 +6,9 @@ use coffer_core::service::container_name::{ContainerName, Owner};
 use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::words::truncated_list;
 use coffer_proto::spec::Environment;
-use coffer_proto::v1::{HeldVersion, Volume, VolumeHolder, VolumeNode};
+use coffer_proto::v1::{
+    HeldCertificates, HeldVersion, HolderState, Volume, VolumeHolder, VolumeNode, VolumeState,
+};
 use serde_json::{Value, json};
 
 use super::setup::DRIVER_HINT;
@@ -141,7 +143,7 @@ fn row(volume: &Volume) -> Row {
         name_of(volume).to_owned(),
         if volume.is_hidden { "(hidden)".to_owned() } else { list_or_count(&paths, "file") },
         format!("{}/{}", volume.ready_nodes, volume.total_nodes),
-        volume.state.clone(),
+        volume.state().to_string(),
         list_or_count(&rules, noun),
         sources("secret"),
         sources("config"),
@@ -230,7 +232,7 @@ pub(super) fn print_driver_hint(volumes: &[Volume]) {
     let with_podman: BTreeSet<_> = of_podman.map(|holder| &holder.node_hostname).collect();
 
     let nodes = volumes.iter().flat_map(|volume| &volume.nodes);
-    let nodes = nodes.filter(|node| node.state == "ready" && !node.serves_docker);
+    let nodes = nodes.filter(|node| node.state() == VolumeState::Ready && !node.serves_docker);
     let nodes = nodes.filter(|node| !with_podman.contains(&node.hostname));
     let names: BTreeSet<_> = nodes.map(|node| out::printable(&node.hostname)).collect();
     if !names.is_empty() {
@@ -246,7 +248,9 @@ pub(super) fn print_driver_hint(volumes: &[Volume]) {
 
 /// Explains the first few nodes that do not have a volume's newest files.
 pub(super) fn warn_about_nodes(volume: &Volume) {
-    for node in volume.nodes.iter().filter(|node| node.state != "ready").take(NODES_NAMED_MAX) {
+    for node in
+        volume.nodes.iter().filter(|node| node.state() != VolumeState::Ready).take(NODES_NAMED_MAX)
+    {
         out::notice("warning: ", &format!("volume {} on {}", name_of(volume), describe_node(node)));
     }
 }
@@ -260,7 +264,7 @@ pub(super) fn describe_holder(
 /// Says how many holders have a change, and which are stale.
 pub(super) fn print_outcome(volume: &Volume) -> Result<(), Failure> {
     let (stale, current): (Vec<_>, Vec<_>) =
-        volume.holders.iter().partition(|holder| holder.state == "stale");
+        volume.holders.iter().partition(|holder| holder.state() == HolderState::Stale);
     for holder in stale.iter().take(REASONS_SHOWN) {
         out::notice("stale: ", &describe_holder(holder));
     }
@@ -275,12 +279,18 @@ pub(super) fn print_outcome(volume: &Volume) -> Result<(), Failure> {
     ))?)
 }
 
-pub(super) fn describe_node(VolumeNode { hostname, state, error, .. }: &VolumeNode) -> String {
-    match state.as_str() {
-        "failed" => format!("{hostname}: failed, and any files stay as they were: {error}"),
-        "retained" => format!("{hostname}: retained for its holders, but no longer updated"),
-        "down" => format!("{hostname}: the node is down, and is updated when it returns"),
-        _ => format!("{hostname}: {state}"),
+pub(super) fn describe_node(node @ VolumeNode { hostname, error, .. }: &VolumeNode) -> String {
+    match node.state() {
+        VolumeState::Failed => {
+            format!("{hostname}: failed, and any files stay as they were: {error}")
+        }
+        VolumeState::Retained => {
+            format!("{hostname}: retained for its holders, but no longer updated")
+        }
+        VolumeState::Down => {
+            format!("{hostname}: the node is down, and is updated when it returns")
+        }
+        state => format!("{hostname}: {state}"),
     }
 }
 
@@ -308,7 +318,9 @@ pub(super) async fn list_holders(
     let holders = volumes.iter().flat_map(|volume| &volume.holders);
     let mut explained: Vec<_> =
         holders.filter(|holder| format == Format::Table && !holder.reason.is_empty()).collect();
-    explained.sort_by_key(|holder| (holder.state != "failing", holder.state == "delivered"));
+    explained.sort_by_key(|holder| {
+        (holder.state() != HolderState::Failing, holder.state() == HolderState::Delivered)
+    });
     let mut page = Page::for_stdout();
     for holder in explained.iter().take(REASONS_SHOWN) {
         page.entry(Tone::Plain, "- ", &describe_holder(holder));
@@ -321,7 +333,7 @@ pub(super) async fn list_holders(
     if format == Format::Table {
         volumes
             .iter()
-            .filter(|volume| ["failed", "retained"].contains(&volume.state.as_str()))
+            .filter(|volume| matches!(volume.state(), VolumeState::Failed | VolumeState::Retained))
             .for_each(warn_about_nodes);
         print_driver_hint(&volumes);
     }
@@ -358,35 +370,27 @@ fn holder_rows(volume: &Volume) -> Vec<Row> {
             .then_with(|| natural_order::compare(&a.name, &b.name))
     });
 
-    let row = |VolumeHolder {
-                   node_hostname,
-                   kind,
-                   name,
-                   held,
-                   on_rotation,
-                   certificates,
-                   outdated,
-                   state,
-                   reason,
-                   ..
-               }| {
-        let mut versions = version_names(&held);
-        versions.extend((!certificates.is_empty()).then(|| format!("{certificates} certificate")));
+    let row = |holder: VolumeHolder| {
+        let mut versions = version_names(&holder.held);
+        if holder.certificates() != HeldCertificates::Unspecified {
+            versions.push(format!("{} certificate", holder.certificates()));
+        }
+
         let list = versions.join(", ");
-        let summary = match outdated {
+        let summary = match holder.outdated {
             _ if list.len() <= CELL_WIDTH_MAX => list.clone(),
             0 => format!("{} current", versions.len()),
-            _ => format!("{outdated} of {} outdated", versions.len()),
+            outdated => format!("{outdated} of {} outdated", versions.len()),
         };
         let cells = vec![
             name_of(volume).to_owned(),
-            node_hostname,
-            name,
+            holder.node_hostname.clone(),
+            holder.name.clone(),
             summary,
-            state,
-            reason,
-            on_rotation,
-            kind,
+            holder.state().to_string(),
+            holder.reason.clone(),
+            holder.on_rotation().to_string(),
+            holder.kind().to_string(),
             list,
         ];
         Row { cells, labels: Labels::new(), mark: "" }
@@ -434,7 +438,7 @@ fn to_json(volume: &Volume) -> Value {
         json!({
             "ID": node.id,
             "Hostname": node.hostname,
-            "State": node.state,
+            "State": node.state().word(),
             "Error": node.error,
             "ServesDocker": node.serves_docker,
             "Holds": version_names(&node.held),
@@ -444,13 +448,13 @@ fn to_json(volume: &Volume) -> Value {
     let holder = |holder: &VolumeHolder| {
         json!({
             "Node": holder.node_hostname,
-            "Kind": holder.kind,
+            "Kind": holder.kind().word(),
             "Name": holder.name,
-            "OnRotation": holder.on_rotation,
-            "State": holder.state,
+            "OnRotation": holder.on_rotation().word(),
+            "State": holder.state().word(),
             "Reason": holder.reason,
             "Holds": version_names(&holder.held),
-            "Certificates": holder.certificates,
+            "Certificates": holder.certificates().word(),
         })
     };
 
@@ -462,7 +466,7 @@ fn to_json(volume: &Volume) -> Value {
         "Version": { "Index": volume.version_index },
         "CreatedAt": rfc3339_seconds(volume.created_at),
         "UpdatedAt": rfc3339_seconds(volume.updated_at),
-        "State": volume.state,
+        "State": volume.state().word(),
         "Placement": { "Nodes": placement.nodes, "Constraints": placement.constraints },
         "Folders": folders,
         "Env": has_variables,
@@ -497,13 +501,13 @@ fn pretty(volume: &Volume) -> String {
     };
 
     let holder = |holder: &VolumeHolder| {
-        format!("{} {} on {}", holder.kind, holder.name, holder.node_hostname)
+        format!("{} {} on {}", holder.kind(), holder.name, holder.node_hostname)
     };
 
     let mut lines = vec![
         format!("ID:        {}", volume.id),
         format!("Name:      {}", name_of(volume)),
-        format!("State:     {}", volume.state),
+        format!("State:     {}", volume.state()),
         format!("Placement: {}", placement(volume).0.join(", ")),
     ];
 

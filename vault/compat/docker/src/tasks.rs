@@ -138,11 +138,6 @@ fn placeholder_task(service: &Service, slot: u64) -> v1::Task {
     }
 }
 
-/// Returns Swarm's name for a state, which is the enum's name in lowercase.
-fn state(state: v1::TaskState) -> String {
-    state.as_str_name().trim_start_matches("TASK_STATE_").to_lowercase()
-}
-
 /// The details of a service that are needed to list its tasks.
 struct ServiceSummary {
     has_labels: bool,
@@ -194,8 +189,8 @@ impl TaskFormatter {
     fn task(&self, task: &v1::Task) -> Value {
         let mut status = json!({
             "Timestamp": time::rfc3339(task.status_at),
-            "State": state(task.state()),
-            "Message": state(task.state()),
+            "State": task.state().word(),
+            "Message": task.state().word(),
             "ContainerStatus": { "ExitCode": task.exit_code.unwrap_or(0) },
             "PortStatus": {},
         });
@@ -233,7 +228,7 @@ impl TaskFormatter {
 
         object["NodeID"] = task.node_id.as_str().into();
         object["Status"] = status;
-        object["DesiredState"] = state(task.desired_state()).into();
+        object["DesiredState"] = task.desired_state().word().into();
         object
     }
 }
@@ -276,7 +271,7 @@ fn may_be_running(task: &v1::Task, nodes: &[v1::Node]) -> bool {
 fn matches_filters(filters: &KeyValueFilters, task: &v1::Task, self_id: &str) -> bool {
     let slot = if task.slot == 0 { task.node_id.clone() } else { task.slot.to_string() };
     let name = format!("{}.{slot}.{}", task.service_name, task.id);
-    let desired = state(task.desired_state());
+    let desired = task.desired_state().word();
     let is_local = task.node_id == self_id;
 
     filters.matches("id", |id| task.id.starts_with(id))

@@ -240,19 +240,6 @@ impl Rotation {
     }
 }
 
-impl RoundStep {
-    /// Returns the step's display name.
-    pub fn display_name(self) -> &'static str {
-        match self {
-            Self::Idle => "idle",
-            Self::Waiting => "waiting",
-            Self::Testing { .. } => "testing",
-            Self::Canary { .. } => "canary",
-            Self::Halted { .. } => "halted",
-        }
-    }
-}
-
 impl RotationAction {
     /// Returns the ID of the scheduled secret.
     pub fn secret(&self) -> ObjectId {

@@ -351,19 +351,6 @@ impl TaskSpec {
     }
 }
 
-impl CopyState {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Failed => "failed",
-            Self::Retained => "retained",
-            Self::Down => "down",
-            Self::Updating => "updating",
-            Self::Removing => "removing",
-            Self::Ready => "ready",
-        }
-    }
-}
-
 impl VolumeUse {
     /// Returns whether the volume's files or any of its holders hold a version of this object.
     pub fn has(&self, object: ObjectId) -> bool {
@@ -469,16 +456,6 @@ impl fmt::Display for HolderKind {
             Self::Volume => "volume",
             Self::Container => "container",
             Self::Unit => "unit",
-        })
-    }
-}
-
-impl fmt::Display for OnRotation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Nothing => "nothing",
-            Self::Signal => "signal",
-            Self::Restart => "restart",
         })
     }
 }

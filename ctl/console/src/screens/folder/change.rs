@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use coffer_core::words::{quoted, truncated_list};
 use coffer_proto::v1::volumes_client::VolumesClient;
-use coffer_proto::v1::{self, ChangeState};
+use coffer_proto::v1::{self, ChangeState, HolderState};
 use futures_util::future::{join, try_join_all};
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -22,7 +22,7 @@ use crate::error::ConsoleError;
 use crate::input::{Form, Query};
 use crate::live;
 use crate::page::{Page, Section};
-use crate::screens::services::{BACKLOG_MAX, ROWS_MAX, state_badge};
+use crate::screens::services::{BACKLOG_MAX, ROWS_MAX, holder_badge, volume_badge};
 use crate::show::{Badge, Moment, Tone, count_of, url};
 
 const NAMES_SHOWN: usize = 5;
@@ -148,7 +148,8 @@ impl Progress<'_> {
 
     fn current_count(&self) -> usize {
         let is_current = |holder: &&v1::VolumeHolder| {
-            !holder.is_pending && matches!(holder.state.as_str(), "opened" | "delivered")
+            !holder.is_pending
+                && matches!(holder.state(), HolderState::Opened | HolderState::Delivered)
         };
         self.holders().filter(is_current).count()
     }

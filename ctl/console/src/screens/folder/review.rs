@@ -214,9 +214,9 @@ fn typing_warning(name: &str, value: &str) -> Option<String> {
 
 /// Says what a container or unit does when its volume changes.
 fn reaction(holder: &v1::VolumeHolder) -> Badge {
-    match holder.on_rotation.as_str() {
-        "restart" => Tone::Warn.badge("Restarts"),
-        "signal" => Tone::Info.badge("Gets a signal"),
+    match holder.on_rotation() {
+        v1::OnRotation::Restart => Tone::Warn.badge("Restarts"),
+        v1::OnRotation::Signal => Tone::Info.badge("Gets a signal"),
         _ => Tone::Plain.badge("Is not restarted"),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
-use coffer_proto::v1;
+use coffer_proto::v1::{self, RoundStep};
 
 use crate::show::{Badge, Moment, Tone};
 
@@ -54,12 +54,14 @@ impl HtmlSafe for Due {}
 
 impl Due {
     pub(super) fn rotation(status: &v1::RotationStatus, now: i64) -> Self {
-        let badge = match status.step.as_str() {
+        let badge = match status.step() {
             _ if status.is_paused => Tone::Warn.badge("Paused"),
             _ if !status.problem.is_empty() => Tone::Bad.badge("Needs attention"),
-            "halted" => Tone::Bad.badge("Halted"),
-            "idle" if status.next_at <= now => Tone::Info.badge("Due"),
-            "idle" => return Self { badge: None, at: Some(Moment::new(now, status.next_at)) },
+            RoundStep::Halted => Tone::Bad.badge("Halted"),
+            RoundStep::Idle if status.next_at <= now => Tone::Info.badge("Due"),
+            RoundStep::Idle => {
+                return Self { badge: None, at: Some(Moment::new(now, status.next_at)) };
+            }
             _ => Tone::Info.badge("Rotating"),
         };
         Self { badge: Some(badge), at: None }

@@ -159,8 +159,10 @@ async fn page(
         (Intent::Activate, format!("Activate version {number}"))
     };
 
-    let failed_canary =
-        value.canary.as_ref().filter(|canary| canary.version == number && canary.state == "failed");
+    let failed_canary = value
+        .canary
+        .as_ref()
+        .filter(|canary| canary.version == number && canary.state() == v1::CanaryState::Failed);
     let body = VersionPage {
         allowed: target.allowed(cluster).await?,
         target,

@@ -192,7 +192,9 @@ fn rollback_step(value: &v1::Secret) -> Option<(&'static str, u32)> {
     }
     let newest = value.versions.last()?.number;
     let is_reverted = value.canary.as_ref().is_some_and(|canary| {
-        canary.state != "passed" && canary.version >= newest && canary.version > value.current
+        canary.state() != v1::CanaryState::Passed
+            && canary.version >= newest
+            && canary.version > value.current
     });
     let previous = value.versions.iter().find(|version| version.number == value.rollback_target)?;
     let is_usable = previous.number < value.current && !has_label(previous, DELETED);

@@ -128,5 +128,9 @@ pub(super) fn has_label(version: &v1::Version, label: &str) -> bool {
 
 /// Returns the version that a canary is testing now.
 pub(super) fn running_canary(value: &v1::Secret) -> Option<u32> {
-    value.canary.as_ref().filter(|canary| canary.state == "running").map(|canary| canary.version)
+    value
+        .canary
+        .as_ref()
+        .filter(|canary| canary.state() == v1::CanaryState::Running)
+        .map(|canary| canary.version)
 }

@@ -6,7 +6,7 @@ use axum::response::Response;
 use coffer_core::words::quoted;
 use coffer_proto::spec::ServiceSpec;
 use coffer_proto::v1::volumes_client::VolumesClient;
-use coffer_proto::v1::{self};
+use coffer_proto::v1::{self, HolderState, VolumeState};
 use futures_util::{StreamExt as _, stream};
 
 use super::detail::{BACKLOG_MAX, ROWS_MAX, Selection, class};
@@ -80,26 +80,32 @@ fn summary(volume: &v1::Volume, now: i64) -> Summary {
             ..ServiceSpec::default()
         },
         is_hidden: volume.is_hidden,
-        status: state_badge(&volume.state),
+        status: volume_badge(volume.state()),
         progress: format!("{} of {} ready", volume.ready_nodes, volume.total_nodes),
         updated: Moment::new(now, volume.updated_at),
     }
 }
 
-pub(in crate::screens) fn state_badge(state: &str) -> Badge {
+pub(in crate::screens) fn volume_badge(state: VolumeState) -> Badge {
     match state {
-        "ready" => Tone::Good.badge("Ready"),
-        "failed" => Tone::Bad.badge("Cannot be updated"),
-        "retained" => Tone::Warn.badge("Retained"),
-        "down" => Tone::Warn.badge("Node down"),
-        "unplaced" => Tone::Warn.badge("On no node"),
-        "opened" => Tone::Good.badge("Opened"),
-        "delivered" => Tone::Plain.badge("Delivered"),
-        "stale" => Tone::Warn.badge("Stale"),
-        "behind" => Tone::Warn.badge("Behind"),
-        "failing" => Tone::Bad.badge("Failing"),
-        "removing" => Tone::Info.badge("Removing"),
-        _ => Tone::Info.badge("Updating"),
+        VolumeState::Ready => Tone::Good.badge("Ready"),
+        VolumeState::Failed => Tone::Bad.badge("Cannot be updated"),
+        VolumeState::Retained => Tone::Warn.badge("Retained"),
+        VolumeState::Down => Tone::Warn.badge("Node down"),
+        VolumeState::Unplaced => Tone::Warn.badge("On no node"),
+        VolumeState::Removing => Tone::Info.badge("Removing"),
+        VolumeState::Updating | VolumeState::Unspecified => Tone::Info.badge("Updating"),
+    }
+}
+
+pub(in crate::screens) fn holder_badge(state: HolderState) -> Badge {
+    match state {
+        HolderState::Opened => Tone::Good.badge("Opened"),
+        HolderState::Delivered => Tone::Plain.badge("Delivered"),
+        HolderState::Stale => Tone::Warn.badge("Stale"),
+        HolderState::Behind => Tone::Warn.badge("Behind"),
+        HolderState::Failing => Tone::Bad.badge("Failing"),
+        HolderState::Unspecified => Tone::Info.badge("Updating"),
     }
 }
 

@@ -15,9 +15,10 @@ use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
 use coffer_core::service::volume::ReportedHolder;
 use coffer_core::state::{ChangeState, Holder, State, Verdict};
-use coffer_proto::v1;
+use coffer_proto::v1::{self, HeldCertificates};
 
 use crate::api::convert::{merge_holders, nanos};
+use crate::api::enums::ToWire as _;
 
 /// The maximum number of containers and units in one response.
 const VOLUME_HOLDERS_SHOWN_MAX: usize = 10_000;
@@ -148,14 +149,15 @@ fn lagging_holder(state: &State, holder: &Holder, is_visible: bool) -> v1::Laggi
         version: holder.held.first().copied().unwrap_or(0),
         holder: description,
         reason,
-        state: holder.state.as_str().to_owned(),
+        state: holder.state.to_wire(),
         is_signaled: holder.cause == Some(Cause::IgnoredSignal),
     }
 }
 
 fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary> {
     if let Some(version) = object.canary_version() {
-        return Some(v1::Canary { version, state: "running".to_owned(), ..v1::Canary::default() });
+        let state = v1::CanaryState::Running.into();
+        return Some(v1::Canary { version, state, ..v1::Canary::default() });
     }
 
     let outcome = state.canary_outcome(object.id)?;
@@ -173,7 +175,7 @@ fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary>
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
 
-    let state = outcome.result.display_name().to_owned();
+    let state = outcome.result.to_wire();
     let ended_at = nanos(outcome.ended_at);
     Some(v1::Canary { version: outcome.version, state, reason, ended_at })
 }
@@ -235,30 +237,32 @@ pub(super) fn add_volume_holders(
         let is_published =
             reported.has_old_variables || certificates.iter().all(|held| published.contains(held));
         let certificates = match is_published {
-            _ if certificates.is_empty() || !has_certificates => "",
-            true if !stale_certificates.contains(&(node, reported.name.clone())) => "current",
-            _ => "outdated",
+            _ if certificates.is_empty() || !has_certificates => HeldCertificates::Unspecified,
+            true if !stale_certificates.contains(&(node, reported.name.clone())) => {
+                HeldCertificates::Current
+            }
+            _ => HeldCertificates::Outdated,
         };
         let is_outdated = |held: &&HeldVersion| {
             !state.any_value(held.object).is_some_and(|object| service.expects(object, held))
         };
-        let outdated =
-            held.iter().filter(is_outdated).count() + usize::from(certificates == "outdated");
+        let outdated = held.iter().filter(is_outdated).count()
+            + usize::from(certificates == HeldCertificates::Outdated);
         for problem in variable_problems(reported, rights.may_see_contents(service)) {
             let host = state.node_name(node);
             status.warnings.push(format!("container {} on {host} {problem}", reported.name));
         }
         status.holders.push(v1::VolumeHolder {
             outdated: outdated.try_into().unwrap_or(u32::MAX),
-            state: holder.map_or("", |holder| holder.state.as_str()).to_owned(),
+            state: holder.map_or_default(|holder| holder.state.to_wire()),
             reason: holder.map_or_default(Holder::reason),
             is_pending: holder.is_some_and(Holder::is_pending),
             node_hostname: state.node_name(node),
-            kind: reported.kind.to_string(),
+            kind: reported.kind.to_wire(),
             name: reported.name.clone(),
             held: held_versions(state, rights, &held),
-            certificates: certificates.to_owned(),
-            on_rotation: reported.on_rotation.to_string(),
+            certificates: certificates.into(),
+            on_rotation: reported.on_rotation.to_wire(),
         });
     }
 }

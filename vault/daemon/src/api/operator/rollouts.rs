@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use super::holders;
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert;
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
@@ -158,7 +159,7 @@ fn holder(state: &State, holder: &Holder, is_visible: bool) -> v1::RolloutHolder
         is_visible.then(|| (holder.name.clone(), state.node_name(holder.node), holder.reason()));
     let (name, node_hostname, reason) = names.unwrap_or_default();
     v1::RolloutHolder {
-        kind: holder.kind.to_string(),
+        kind: holder.kind.to_wire(),
         name,
         node_hostname,
         reason,
@@ -166,7 +167,7 @@ fn holder(state: &State, holder: &Holder, is_visible: bool) -> v1::RolloutHolder
         desired: holder.expected.unwrap_or(0),
         also_held: holder.held.iter().skip(1).copied().collect(),
         is_canary: holder.is_canary,
-        state: holder.state.as_str().to_owned(),
+        state: holder.state.to_wire(),
         is_exempt: matches!(holder.cause, Some(Cause::Exempt(_))),
         needs_operator: holder.needs_operator(),
     }

@@ -11,6 +11,7 @@ use tonic::Request;
 
 use super::secrets::{ChangeResult, change_response};
 use crate::api::convert::{HIDDEN, nanos, request_context};
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
@@ -90,7 +91,7 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
         timeout_secs: schedule.timeout_secs,
         author: rotation.author.as_ref().map_or_else(|| "root".to_owned(), ToString::to_string),
         is_paused: rotation.paused_index.is_some(),
-        step: rotation.step.display_name().to_owned(),
+        step: rotation.step.to_wire(),
         rounds: rotation.rounds,
         last_at: rotation.last_at.map_or(0, nanos),
         next_at: nanos(rotation.next_at),

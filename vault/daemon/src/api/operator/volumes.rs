@@ -10,7 +10,7 @@ use coffer_core::service::{Service, TaskSpec};
 use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_proto::v1::volumes_server::Volumes;
-use coffer_proto::v1::{self, ChangeResponse};
+use coffer_proto::v1::{self, ChangeResponse, VolumeState};
 use coffer_service_spec::message;
 use tonic::{Request, Response, Status};
 
@@ -18,6 +18,7 @@ use super::holders::{self, HELD_SHOWN_MAX};
 use super::services::change_response;
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert::{self, nanos};
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
@@ -216,7 +217,7 @@ fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
         updated_at: nanos(volume.meta.updated_at),
         spec: Some(v1::VolumeSpec { placement, ..message::encode_volume(name, contents) }),
         is_hidden,
-        state: copies.first().map_or("unplaced", |(state, ..)| state.as_str()).to_owned(),
+        state: copies.first().map_or(VolumeState::Unplaced.into(), |(state, ..)| state.to_wire()),
         ready_nodes: ready.try_into().unwrap_or(u32::MAX),
         total_nodes: copies.len().try_into().unwrap_or(u32::MAX),
         ..v1::Volume::default()
@@ -233,7 +234,7 @@ fn details(manager: &Manager, state: &State, rights: &Rights, volume: &Service) 
         message.nodes.push(v1::VolumeNode {
             id: node.to_string(),
             hostname: state.node_name(node),
-            state: copy_state.as_str().to_owned(),
+            state: copy_state.to_wire(),
             error: copy.filter(|_| shows_error).map_or_default(|copy| copy.status.error.clone()),
             serves_docker: state.volume_report(node).is_some_and(|report| report.serves_docker),
             held: holders::held_versions(state, rights, held),

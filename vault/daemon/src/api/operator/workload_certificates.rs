@@ -16,6 +16,7 @@ use coffer_proto::v1::certs_server::Certs;
 use tonic::{Request, Response, Status};
 
 use crate::api::convert;
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
@@ -186,7 +187,7 @@ fn worst_holder(state: &State, cert: &TaskCertificateState<'_>, now_secs: u64) -
         format!("{} {} on {node}: {}", worst.kind, worst.name, worst.reason())
     });
     v1::TaskCert {
-        state: worst.state.as_str().to_owned(),
+        state: worst.state.to_wire(),
         reason: reason.unwrap_or_default(),
         ..v1::TaskCert::default()
     }
