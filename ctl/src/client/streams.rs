@@ -107,7 +107,7 @@ fn last_discarded_time(metadata: &MetadataMap) -> i64 {
 }
 
 fn validate_event(event: Event) -> Result<Event, CallError> {
-    super::require(&event.kind, "an event's kind")?;
-    super::require(&event.action, "an event's action")?;
+    super::require(event.kind().word(), "an event's kind")?;
+    super::require(event.action().word(), "an event's action")?;
     Ok(event)
 }

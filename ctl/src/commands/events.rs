@@ -167,8 +167,8 @@ impl EventFilter {
     }
 
     fn accepts(&self, event: &Event) -> bool {
-        (self.kinds.is_empty() || self.kinds.contains(&event.kind))
-            && (self.actions.is_empty() || self.actions.contains(&event.action))
+        (self.kinds.is_empty() || self.kinds.contains(&event.kind().to_string()))
+            && (self.actions.is_empty() || self.actions.contains(&event.action().to_string()))
     }
 }
 
@@ -192,7 +192,9 @@ fn attributes(event: &Event) -> Labels {
 }
 
 fn format_plain(event: &Event) -> String {
-    let Event { at: timestamp, kind, action, id, .. } = event;
+    let Event { at: timestamp, id, .. } = event;
+    let kind = event.kind();
+    let action = event.action();
     let attributes: Vec<_> =
         attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
     let timestamp = human::rfc3339_fixed(*timestamp);
@@ -202,8 +204,8 @@ fn format_plain(event: &Event) -> String {
 
 fn event_to_json(event: &Event, [scope, time, nanos, index]: [&str; 4]) -> Value {
     json!({
-        "Type": event.kind,
-        "Action": event.action,
+        "Type": event.kind().word(),
+        "Action": event.action().word(),
         "Actor": {"ID": event.id, "Attributes": attributes(event)},
         scope: "swarm",
         time: event.at.div_euclid(human::NS_PER_SEC),
@@ -214,10 +216,14 @@ fn event_to_json(event: &Event, [scope, time, nanos, index]: [&str; 4]) -> Value
 
 #[cfg(test)]
 mod tests {
+    use coffer_proto::v1::{EventAction, ObjectKind};
+
     use super::*;
 
     fn event(kind: &str, action: &str) -> Event {
-        let [kind, action, id, name] = [kind, action, "i", "n"].map(str::to_owned);
+        let kind = ObjectKind::from_word(kind).unwrap().into();
+        let action = EventAction::from_word(action).unwrap().into();
+        let [id, name] = ["i", "n"].map(str::to_owned);
         Event {
             index: 7,
             at: 1_795_206_672_500_000_000,

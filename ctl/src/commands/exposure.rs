@@ -4,6 +4,7 @@ mod report;
 mod rotate;
 
 use coffer_core::words::truncated_list;
+use coffer_proto::v1::ItemState;
 use coffer_shared::wording::exposure::holders;
 
 use crate::args::ListArgs;
@@ -132,7 +133,7 @@ async fn open(host: &Host, request: ChangeCaseRequest, yes: bool) -> Result<(), 
     ];
 
     for (prefixes, effect) in effects {
-        let active = before.items.iter().filter(|item| item.state == "active");
+        let active = before.items.iter().filter(|item| item.state() == ItemState::Active);
         let affected =
             active.filter(|item| prefixes.iter().any(|prefix| item.name.starts_with(prefix)));
         for (position, item) in affected.enumerate() {
@@ -172,8 +173,10 @@ async fn decide(
     let client = Client::connect(host).await?;
     let (case, outcome) = change_items(&client, verb, request).await?;
     let report = client.exposure(&case, None, false).await?;
-    let held =
-        report.items.iter().filter(|item| item.state == "confirmed" && item.holder_count > 0);
+    let held = report
+        .items
+        .iter()
+        .filter(|item| item.state() == ItemState::Confirmed && item.holder_count > 0);
     for item in held.take(NAMES_SHOWN).filter(|_| change == Change::Confirm) {
         out::notice(
             "warning: ",

@@ -37,6 +37,8 @@ pub(super) fn advice(verdict: &Verdict) -> String {
     advice
 }
 
-fn rollback_command(SuggestedRollback { class, name, version }: &SuggestedRollback) -> String {
+fn rollback_command(rollback: &SuggestedRollback) -> String {
+    let SuggestedRollback { name, version, .. } = rollback;
+    let class = rollback.class();
     out::printable(&format!("coffer {class} rollback --wait --to {version} {}", quoted(name)))
 }

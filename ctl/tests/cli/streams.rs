@@ -14,7 +14,9 @@ use crate::verbs::{failed_run, successful_run};
 const AT: i64 = 1_795_206_672_000_000_000;
 
 fn event(index: u64, kind: &str, action: &str) -> v1::Event {
-    let [kind, action, id] = [kind, action, "i"].map(str::to_owned);
+    let kind = v1::ObjectKind::from_word(kind).expect("the word is known").into();
+    let action = v1::EventAction::from_word(action).expect("the word is known").into();
+    let id = "i".to_owned();
     let name = format!("n{index}");
     v1::Event { index, at: AT, kind, action, id, name, ..v1::Event::default() }
 }

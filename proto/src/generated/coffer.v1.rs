@@ -2528,9 +2528,9 @@ pub struct Verdict {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SuggestedRollback {
-    /// "secret" or "config".
-    #[prost(string, tag = "1")]
-    pub class: ::prost::alloc::string::String,
+    /// A secret or a config.
+    #[prost(enumeration = "ObjectKind", tag = "1")]
+    pub class: i32,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
@@ -3053,12 +3053,10 @@ pub struct Event {
     pub index: u64,
     #[prost(int64, tag = "2")]
     pub at: i64,
-    /// One of `secret`, `config`, `service`, `node` or `swarm`.
-    #[prost(string, tag = "3")]
-    pub kind: ::prost::alloc::string::String,
-    /// One of `create`, `update` or `remove`.
-    #[prost(string, tag = "4")]
-    pub action: ::prost::alloc::string::String,
+    #[prost(enumeration = "ObjectKind", tag = "3")]
+    pub kind: i32,
+    #[prost(enumeration = "EventAction", tag = "4")]
+    pub action: i32,
     #[prost(string, tag = "5")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
@@ -3854,6 +3852,83 @@ impl HolderKind {
             "HOLDER_KIND_VOLUME" => Some(Self::Volume),
             "HOLDER_KIND_CONTAINER" => Some(Self::Container),
             "HOLDER_KIND_UNIT" => Some(Self::Unit),
+            _ => None,
+        }
+    }
+}
+/// `SWARM` is the cluster itself, as in Docker's events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ObjectKind {
+    Unspecified = 0,
+    Secret = 1,
+    Config = 2,
+    Service = 3,
+    Volume = 4,
+    Node = 5,
+    Swarm = 6,
+    Token = 7,
+}
+impl ObjectKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OBJECT_KIND_UNSPECIFIED",
+            Self::Secret => "OBJECT_KIND_SECRET",
+            Self::Config => "OBJECT_KIND_CONFIG",
+            Self::Service => "OBJECT_KIND_SERVICE",
+            Self::Volume => "OBJECT_KIND_VOLUME",
+            Self::Node => "OBJECT_KIND_NODE",
+            Self::Swarm => "OBJECT_KIND_SWARM",
+            Self::Token => "OBJECT_KIND_TOKEN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OBJECT_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "OBJECT_KIND_SECRET" => Some(Self::Secret),
+            "OBJECT_KIND_CONFIG" => Some(Self::Config),
+            "OBJECT_KIND_SERVICE" => Some(Self::Service),
+            "OBJECT_KIND_VOLUME" => Some(Self::Volume),
+            "OBJECT_KIND_NODE" => Some(Self::Node),
+            "OBJECT_KIND_SWARM" => Some(Self::Swarm),
+            "OBJECT_KIND_TOKEN" => Some(Self::Token),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum EventAction {
+    Unspecified = 0,
+    Create = 1,
+    Update = 2,
+    Remove = 3,
+}
+impl EventAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "EVENT_ACTION_UNSPECIFIED",
+            Self::Create => "EVENT_ACTION_CREATE",
+            Self::Update => "EVENT_ACTION_UPDATE",
+            Self::Remove => "EVENT_ACTION_REMOVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EVENT_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "EVENT_ACTION_CREATE" => Some(Self::Create),
+            "EVENT_ACTION_UPDATE" => Some(Self::Update),
+            "EVENT_ACTION_REMOVE" => Some(Self::Remove),
             _ => None,
         }
     }
@@ -5925,9 +6000,8 @@ pub struct AcmeKey {
     pub expires_at: u64,
     #[prost(string, tag = "8")]
     pub creator: ::prost::alloc::string::String,
-    /// `open`, `used up`, `expired`, `closed`, `suspended` or `revoked`.
-    #[prost(string, tag = "9")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "AcmeKeyStatus", tag = "9")]
+    pub status: i32,
     /// The login or token that created the key, and the networks that the key inherited from it.
     #[prost(string, tag = "10")]
     pub credential: ::prost::alloc::string::String,
@@ -5991,8 +6065,8 @@ pub mod acme_response {
 pub struct AcmeAccount {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "AcmeStatus", tag = "2")]
+    pub status: i32,
     #[prost(string, repeated, tag = "3")]
     pub contacts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The external account binding that just created the account, as a compact JWS.
@@ -6015,8 +6089,8 @@ pub struct AcmeIdentifier {
 pub struct AcmeOrder {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "AcmeStatus", tag = "2")]
+    pub status: i32,
     #[prost(uint64, tag = "3")]
     pub expires_at: u64,
     #[prost(message, repeated, tag = "4")]
@@ -6032,8 +6106,8 @@ pub struct AcmeOrder {
 pub struct AcmeAuthorization {
     #[prost(message, optional, tag = "1")]
     pub identifier: ::core::option::Option<AcmeIdentifier>,
-    #[prost(string, tag = "2")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "AcmeStatus", tag = "2")]
+    pub status: i32,
     #[prost(uint64, tag = "3")]
     pub expires_at: u64,
 }
@@ -6073,6 +6147,83 @@ pub struct AcmeRenewal {
     pub start: u64,
     #[prost(uint64, tag = "2")]
     pub end: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AcmeKeyStatus {
+    Unspecified = 0,
+    Open = 1,
+    UsedUp = 2,
+    Expired = 3,
+    Closed = 4,
+    Suspended = 5,
+    Revoked = 6,
+}
+impl AcmeKeyStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACME_KEY_STATUS_UNSPECIFIED",
+            Self::Open => "ACME_KEY_STATUS_OPEN",
+            Self::UsedUp => "ACME_KEY_STATUS_USED_UP",
+            Self::Expired => "ACME_KEY_STATUS_EXPIRED",
+            Self::Closed => "ACME_KEY_STATUS_CLOSED",
+            Self::Suspended => "ACME_KEY_STATUS_SUSPENDED",
+            Self::Revoked => "ACME_KEY_STATUS_REVOKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACME_KEY_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACME_KEY_STATUS_OPEN" => Some(Self::Open),
+            "ACME_KEY_STATUS_USED_UP" => Some(Self::UsedUp),
+            "ACME_KEY_STATUS_EXPIRED" => Some(Self::Expired),
+            "ACME_KEY_STATUS_CLOSED" => Some(Self::Closed),
+            "ACME_KEY_STATUS_SUSPENDED" => Some(Self::Suspended),
+            "ACME_KEY_STATUS_REVOKED" => Some(Self::Revoked),
+            _ => None,
+        }
+    }
+}
+/// The statuses of RFC 8555 that Coffer's accounts, orders and authorizations can have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AcmeStatus {
+    Unspecified = 0,
+    Valid = 1,
+    Ready = 2,
+    Invalid = 3,
+    Deactivated = 4,
+}
+impl AcmeStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACME_STATUS_UNSPECIFIED",
+            Self::Valid => "ACME_STATUS_VALID",
+            Self::Ready => "ACME_STATUS_READY",
+            Self::Invalid => "ACME_STATUS_INVALID",
+            Self::Deactivated => "ACME_STATUS_DEACTIVATED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACME_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACME_STATUS_VALID" => Some(Self::Valid),
+            "ACME_STATUS_READY" => Some(Self::Ready),
+            "ACME_STATUS_INVALID" => Some(Self::Invalid),
+            "ACME_STATUS_DEACTIVATED" => Some(Self::Deactivated),
+            _ => None,
+        }
+    }
 }
 pub mod acme_keys_client {
     use tonic::codegen::http::uri::PathAndQuery;
@@ -6869,8 +7020,8 @@ pub struct CatalogNode {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "CheckStatus", tag = "4")]
+    pub status: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CatalogInstance {
@@ -6903,9 +7054,40 @@ pub struct CatalogCheck {
     /// One of "task", "ttl", "http" and "tcp".
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
-    /// One of "passing", "warning" and "critical".
-    #[prost(string, tag = "4")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "CheckStatus", tag = "4")]
+    pub status: i32,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CheckStatus {
+    Unspecified = 0,
+    Passing = 1,
+    Warning = 2,
+    Critical = 3,
+}
+impl CheckStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CHECK_STATUS_UNSPECIFIED",
+            Self::Passing => "CHECK_STATUS_PASSING",
+            Self::Warning => "CHECK_STATUS_WARNING",
+            Self::Critical => "CHECK_STATUS_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHECK_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "CHECK_STATUS_PASSING" => Some(Self::Passing),
+            "CHECK_STATUS_WARNING" => Some(Self::Warning),
+            "CHECK_STATUS_CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
 }
 pub mod catalog_client {
     use tonic::codegen::http::uri::PathAndQuery;
@@ -7726,9 +7908,8 @@ pub struct AccessRequest {
     /// When the request expires.
     #[prost(int64, tag = "5")]
     pub until: i64,
-    /// "open", "approved", "denied" or "withdrawn".
-    #[prost(string, tag = "6")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "AccessRequestStatus", tag = "6")]
+    pub status: i32,
     /// Empty while the request is open, or if it was closed by a caller without an identity.
     #[prost(string, tag = "7")]
     pub closed_by: ::prost::alloc::string::String,
@@ -7912,10 +8093,10 @@ pub struct ExposureSignature {
 pub struct ExposureItem {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub kind: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub state: ::prost::alloc::string::String,
+    #[prost(enumeration = "ItemKind", tag = "2")]
+    pub kind: i32,
+    #[prost(enumeration = "ItemState", tag = "3")]
+    pub state: i32,
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
     #[prost(uint32, repeated, tag = "5")]
@@ -8045,6 +8226,141 @@ pub struct ChangeCaseResponse {
     /// Why other items were not changed.
     #[prost(string, repeated, tag = "4")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AccessRequestStatus {
+    Unspecified = 0,
+    Open = 1,
+    Approved = 2,
+    Denied = 3,
+    Withdrawn = 4,
+}
+impl AccessRequestStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACCESS_REQUEST_STATUS_UNSPECIFIED",
+            Self::Open => "ACCESS_REQUEST_STATUS_OPEN",
+            Self::Approved => "ACCESS_REQUEST_STATUS_APPROVED",
+            Self::Denied => "ACCESS_REQUEST_STATUS_DENIED",
+            Self::Withdrawn => "ACCESS_REQUEST_STATUS_WITHDRAWN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACCESS_REQUEST_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACCESS_REQUEST_STATUS_OPEN" => Some(Self::Open),
+            "ACCESS_REQUEST_STATUS_APPROVED" => Some(Self::Approved),
+            "ACCESS_REQUEST_STATUS_DENIED" => Some(Self::Denied),
+            "ACCESS_REQUEST_STATUS_WITHDRAWN" => Some(Self::Withdrawn),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ItemKind {
+    Unspecified = 0,
+    Access = 1,
+    Gap = 2,
+    Creation = 3,
+    Key = 4,
+    Config = 5,
+    Certificates = 6,
+    Secret = 7,
+    Duplicate = 8,
+}
+impl ItemKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ITEM_KIND_UNSPECIFIED",
+            Self::Access => "ITEM_KIND_ACCESS",
+            Self::Gap => "ITEM_KIND_GAP",
+            Self::Creation => "ITEM_KIND_CREATION",
+            Self::Key => "ITEM_KIND_KEY",
+            Self::Config => "ITEM_KIND_CONFIG",
+            Self::Certificates => "ITEM_KIND_CERTIFICATES",
+            Self::Secret => "ITEM_KIND_SECRET",
+            Self::Duplicate => "ITEM_KIND_DUPLICATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ITEM_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "ITEM_KIND_ACCESS" => Some(Self::Access),
+            "ITEM_KIND_GAP" => Some(Self::Gap),
+            "ITEM_KIND_CREATION" => Some(Self::Creation),
+            "ITEM_KIND_KEY" => Some(Self::Key),
+            "ITEM_KIND_CONFIG" => Some(Self::Config),
+            "ITEM_KIND_CERTIFICATES" => Some(Self::Certificates),
+            "ITEM_KIND_SECRET" => Some(Self::Secret),
+            "ITEM_KIND_DUPLICATE" => Some(Self::Duplicate),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ItemState {
+    Unspecified = 0,
+    Exposed = 1,
+    Active = 2,
+    Frozen = 3,
+    Held = 4,
+    Replaced = 5,
+    Disabled = 6,
+    Removed = 7,
+    Confirmed = 8,
+    Accepted = 9,
+    Adopted = 10,
+}
+impl ItemState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ITEM_STATE_UNSPECIFIED",
+            Self::Exposed => "ITEM_STATE_EXPOSED",
+            Self::Active => "ITEM_STATE_ACTIVE",
+            Self::Frozen => "ITEM_STATE_FROZEN",
+            Self::Held => "ITEM_STATE_HELD",
+            Self::Replaced => "ITEM_STATE_REPLACED",
+            Self::Disabled => "ITEM_STATE_DISABLED",
+            Self::Removed => "ITEM_STATE_REMOVED",
+            Self::Confirmed => "ITEM_STATE_CONFIRMED",
+            Self::Accepted => "ITEM_STATE_ACCEPTED",
+            Self::Adopted => "ITEM_STATE_ADOPTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ITEM_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ITEM_STATE_EXPOSED" => Some(Self::Exposed),
+            "ITEM_STATE_ACTIVE" => Some(Self::Active),
+            "ITEM_STATE_FROZEN" => Some(Self::Frozen),
+            "ITEM_STATE_HELD" => Some(Self::Held),
+            "ITEM_STATE_REPLACED" => Some(Self::Replaced),
+            "ITEM_STATE_DISABLED" => Some(Self::Disabled),
+            "ITEM_STATE_REMOVED" => Some(Self::Removed),
+            "ITEM_STATE_CONFIRMED" => Some(Self::Confirmed),
+            "ITEM_STATE_ACCEPTED" => Some(Self::Accepted),
+            "ITEM_STATE_ADOPTED" => Some(Self::Adopted),
+            _ => None,
+        }
+    }
 }
 pub mod requests_client {
     use tonic::codegen::http::uri::PathAndQuery;
@@ -8383,9 +8699,8 @@ pub struct ClusterOverview {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpcomingExpiry {
-    /// `secret`, `config`, or `cert` for a certificate that was issued by hand.
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
+    #[prost(enumeration = "ExpiryKind", tag = "1")]
+    pub kind: i32,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     /// Nanoseconds since the Unix epoch.
@@ -8394,6 +8709,39 @@ pub struct UpcomingExpiry {
     /// Whether the time comes from a certificate.
     #[prost(bool, tag = "4")]
     pub is_certificate: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ExpiryKind {
+    Unspecified = 0,
+    Secret = 1,
+    Config = 2,
+    /// A certificate that was issued by hand.
+    Cert = 3,
+}
+impl ExpiryKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "EXPIRY_KIND_UNSPECIFIED",
+            Self::Secret => "EXPIRY_KIND_SECRET",
+            Self::Config => "EXPIRY_KIND_CONFIG",
+            Self::Cert => "EXPIRY_KIND_CERT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EXPIRY_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "EXPIRY_KIND_SECRET" => Some(Self::Secret),
+            "EXPIRY_KIND_CONFIG" => Some(Self::Config),
+            "EXPIRY_KIND_CERT" => Some(Self::Cert),
+            _ => None,
+        }
+    }
 }
 pub mod monitor_client {
     use tonic::codegen::http::uri::PathAndQuery;
@@ -10516,9 +10864,8 @@ pub struct Cert {
     pub issued_at: u64,
     #[prost(uint64, tag = "7")]
     pub expires_at: u64,
-    /// `valid`, `replaced`, `overdue` (not renewed in time), `revoked`, `expired` or `untrusted`.
-    #[prost(string, tag = "8")]
-    pub status: ::prost::alloc::string::String,
+    #[prost(enumeration = "CertStatus", tag = "8")]
+    pub status: i32,
     #[prost(uint64, optional, tag = "9")]
     pub revoked_at: ::core::option::Option<u64>,
     #[prost(string, tag = "10")]
@@ -10724,9 +11071,8 @@ pub struct CaCert {
     pub subject: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub expires_at: u64,
-    /// `active`, `next` or `retired`.
-    #[prost(string, tag = "5")]
-    pub state: ::prost::alloc::string::String,
+    #[prost(enumeration = "CaState", tag = "5")]
+    pub state: i32,
     /// False for another organization's root.
     #[prost(bool, tag = "6")]
     pub has_key: bool,
@@ -10749,6 +11095,48 @@ pub struct ImportCertAuthorityRequest {
     /// The signing CA's key, as PKCS #8 PEM. Empty if the certificate answers `Request`.
     #[prost(bytes = "vec", tag = "2")]
     pub key: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CertStatus {
+    Unspecified = 0,
+    Valid = 1,
+    /// Valid, but it was not renewed in time.
+    Overdue = 2,
+    Replaced = 3,
+    Revoked = 4,
+    Expired = 5,
+    Untrusted = 6,
+}
+impl CertStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CERT_STATUS_UNSPECIFIED",
+            Self::Valid => "CERT_STATUS_VALID",
+            Self::Overdue => "CERT_STATUS_OVERDUE",
+            Self::Replaced => "CERT_STATUS_REPLACED",
+            Self::Revoked => "CERT_STATUS_REVOKED",
+            Self::Expired => "CERT_STATUS_EXPIRED",
+            Self::Untrusted => "CERT_STATUS_UNTRUSTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CERT_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "CERT_STATUS_VALID" => Some(Self::Valid),
+            "CERT_STATUS_OVERDUE" => Some(Self::Overdue),
+            "CERT_STATUS_REPLACED" => Some(Self::Replaced),
+            "CERT_STATUS_REVOKED" => Some(Self::Revoked),
+            "CERT_STATUS_EXPIRED" => Some(Self::Expired),
+            "CERT_STATUS_UNTRUSTED" => Some(Self::Untrusted),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -10777,6 +11165,38 @@ impl CertRotationPhase {
             "CERT_ROTATION_PHASE_NONE" => Some(Self::None),
             "CERT_ROTATION_PHASE_DISTRIBUTING" => Some(Self::Distributing),
             "CERT_ROTATION_PHASE_REISSUING" => Some(Self::Reissuing),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CaState {
+    Unspecified = 0,
+    Active = 1,
+    Next = 2,
+    Retired = 3,
+}
+impl CaState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CA_STATE_UNSPECIFIED",
+            Self::Active => "CA_STATE_ACTIVE",
+            Self::Next => "CA_STATE_NEXT",
+            Self::Retired => "CA_STATE_RETIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CA_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CA_STATE_ACTIVE" => Some(Self::Active),
+            "CA_STATE_NEXT" => Some(Self::Next),
+            "CA_STATE_RETIRED" => Some(Self::Retired),
             _ => None,
         }
     }

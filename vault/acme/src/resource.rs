@@ -30,7 +30,7 @@ struct Directory {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Account<'a> {
-    status: String,
+    status: &'static str,
     contact: Vec<String>,
     orders: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -40,7 +40,7 @@ struct Account<'a> {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Order {
-    status: String,
+    status: &'static str,
     expires: String,
     identifiers: Vec<Identifier>,
     authorizations: Vec<String>,
@@ -60,7 +60,7 @@ struct Order {
 #[derive(Serialize)]
 struct Authorization {
     identifier: Identifier,
-    status: String,
+    status: &'static str,
     expires: String,
     /// Always empty, because the external account key has already authorized the name.
     challenges: [(); 0],
@@ -120,7 +120,8 @@ pub(crate) fn render(base: &str, resource: Resource) -> Response {
 }
 
 fn account(base: &str, wire: v1::AcmeAccount) -> Response {
-    let v1::AcmeAccount { id, status, contacts, binding } = wire;
+    let status = wire.status().word();
+    let v1::AcmeAccount { id, contacts, binding, .. } = wire;
     let parts = ["protected", "payload", "signature"].into_iter();
     let body = json(&Account {
         status,
@@ -132,17 +133,18 @@ fn account(base: &str, wire: v1::AcmeAccount) -> Response {
 }
 
 fn order(base: &str, wire: v1::AcmeOrder) -> Response {
-    let v1::AcmeOrder { id, status, expires_at, identifiers, not_after, profile, replaces } = wire;
+    let status = wire.status();
+    let v1::AcmeOrder { id, expires_at, identifiers, not_after, profile, replaces, .. } = wire;
     let body = json(&Order {
         expires: rfc3339(expires_at),
         authorizations: (0..identifiers.len()).map(|n| format!("{base}/authz/{id}/{n}")).collect(),
         identifiers: identifiers.into_iter().map(Identifier::from).collect(),
         finalize: format!("{base}/finalize/{id}"),
-        certificate: (status == "valid").then(|| format!("{base}/cert/{id}")),
-        error: (status == "invalid")
+        certificate: (status == v1::AcmeStatus::Valid).then(|| format!("{base}/cert/{id}")),
+        error: (status == v1::AcmeStatus::Invalid)
             .then(|| Problem::new("unauthorized", 403, "an authorization was deactivated")),
         not_after: not_after.map(rfc3339),
-        status,
+        status: status.word(),
         profile,
         replaces,
     });
@@ -150,11 +152,12 @@ fn order(base: &str, wire: v1::AcmeOrder) -> Response {
 }
 
 fn authorization(wire: v1::AcmeAuthorization) -> Response {
+    let status = wire.status().word();
     let v1::AcmeIdentifier { kind, value } = wire.identifier.unwrap_or_default();
     let parent = value.strip_prefix("*.");
     json(&Authorization {
         identifier: Identifier { r#type: kind, value: parent.unwrap_or(&value).to_owned() },
-        status: wire.status,
+        status,
         expires: rfc3339(wire.expires_at),
         challenges: [],
         wildcard: parent.map(|_| true),

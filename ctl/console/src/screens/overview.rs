@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use coffer_proto::v1::monitor_client::MonitorClient;
-use coffer_proto::v1::{self, Availability, NodeState};
+use coffer_proto::v1::{self, Availability, ExpiryKind, NodeState};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
@@ -118,9 +118,9 @@ impl Overview {
     fn expiries(&self) -> Vec<ExpiryRow<'_>> {
         let stored = self.summary.expiries.iter().map(|expiry| {
             let page_url = |kind| show::url(kind, &[("name", &expiry.name)]);
-            let (url, detail) = match (expiry.kind.as_str(), expiry.is_certificate) {
-                ("cert", _) => ("certificates".to_owned(), "Certificate issued by hand"),
-                ("config", _) => (page_url("config"), "Certificate in a config"),
+            let (url, detail) = match (expiry.kind(), expiry.is_certificate) {
+                (ExpiryKind::Cert, _) => ("certificates".to_owned(), "Certificate issued by hand"),
+                (ExpiryKind::Config, _) => (page_url("config"), "Certificate in a config"),
                 (_, true) => (page_url("secret"), "Certificate in a secret"),
                 (_, false) => (page_url("secret"), "Secret"),
             };

@@ -247,10 +247,8 @@ fn headline(rollout: &v1::Rollout) -> String {
         return "Nothing holds it".to_owned();
     }
     let mut holders = rollout.groups.iter().flat_map(|group| &group.holders);
-    let total_text = count(
-        total,
-        if holders.all(|holder| holder.kind() == HolderKind::Task) { "task" } else { "holder" },
-    );
+    let are_all_tasks = holders.all(|holder| holder.kind() == HolderKind::Task);
+    let total_text = count(total, if are_all_tasks { "task" } else { "holder" });
     let verb = if reached == 1 { "has" } else { "have" };
     format!("{} of {total_text} {verb} version {}", number(reached), rollout.target)
 }

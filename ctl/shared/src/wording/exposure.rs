@@ -1,7 +1,7 @@
 //! Describes the items of an exposure report.
 
 use coffer_core::time::Timestamp;
-use coffer_proto::v1::{ExposureItem, ExposureSignature};
+use coffer_proto::v1::{ExposureItem, ExposureSignature, ItemKind, ItemState};
 
 /// Formats sorted version numbers, as in `v1-v3, v7`.
 pub fn versions(numbers: &[u32]) -> String {
@@ -24,11 +24,13 @@ pub fn holders(item: &ExposureItem) -> String {
 /// Says who closed an item and why, or nothing if it is open.
 pub fn closure(item: &ExposureItem) -> String {
     let Some(ExposureSignature { by, at, note }) = &item.closed else { return String::new() };
-    let action = match item.state.as_str() {
-        "removed" if item.kind == "access" => "it was cut off again".to_owned(),
-        "removed" => "it was gone".to_owned(),
-        "disabled" => "Coffer disabled it".to_owned(),
-        "confirmed" if !item.versions.is_empty() => format!("{by} confirmed its revocation"),
+    let action = match item.state() {
+        ItemState::Removed if item.kind() == ItemKind::Access => "it was cut off again".to_owned(),
+        ItemState::Removed => "it was gone".to_owned(),
+        ItemState::Disabled => "Coffer disabled it".to_owned(),
+        ItemState::Confirmed if !item.versions.is_empty() => {
+            format!("{by} confirmed its revocation")
+        }
         state => format!("{by} {state} it"),
     };
     let time = Timestamp::from_nanos((*at).try_into().unwrap_or(0)).to_second();

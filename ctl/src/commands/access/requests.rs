@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _};
 use coffer_core::access::Verdict;
 use coffer_core::id::ObjectId;
 use coffer_core::time::format_duration;
+use coffer_proto::v1::AccessRequestStatus;
 use coffer_shared::wording::access::additions;
 
 use super::{AccessError, display};
@@ -73,25 +74,27 @@ async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     requests.sort_by_key(|request| std::cmp::Reverse(request.until));
     let rows = requests.iter().map(row).collect();
     Listing { columns: COLUMNS, rows }.print(&format)?;
-    for request in
-        requests.iter().filter(|request| format == Format::Table && request.status == "open")
-    {
+    for request in requests.iter().filter(|request| format == Format::Table && is_open(request)) {
         out::line(format_args!("\n{} adds:\n  {}", request.id, additions(request).join("\n  ")))?;
     }
     Ok(())
 }
 
+fn is_open(request: &AccessRequest) -> bool {
+    request.status() == AccessRequestStatus::Open
+}
+
 fn row(request: &AccessRequest) -> Row {
     let binding = request.binding.clone().unwrap_or_default();
     let additions_text =
-        if request.status == "open" { additions(request).join("; ") } else { String::new() };
+        if is_open(request) { additions(request).join("; ") } else { String::new() };
     let cells = vec![
         request.id.clone(),
         binding.subject,
         binding.role,
         binding.names,
         format_duration(request.duration_secs),
-        request.status.clone(),
+        request.status().to_string(),
         request.reason.clone(),
         request.closed_by.clone(),
         human::rfc3339_seconds(request.until),
@@ -105,7 +108,7 @@ fn row(request: &AccessRequest) -> Row {
 async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     let requests = Client::connect(host).await?.requests().await?;
     if let Some(request) =
-        requests.iter().find(|request| request.id == id.as_str() && request.status == "open")
+        requests.iter().find(|request| request.id == id.as_str() && is_open(request))
     {
         out::progress(format_request(request))?;
         // The approver usually pastes this command from the requester, so require confirmation
@@ -131,7 +134,7 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
 
 async fn close(host: &Host, id: ObjectId, verdict: Verdict) -> Result<(), Failure> {
     let request = Client::connect(host).await?.close_request(id, verdict).await?;
-    Ok(out::line(format_args!("Request {id} is {}.", request.status))?)
+    Ok(out::line(format_args!("Request {id} is {}.", request.status()))?)
 }
 
 fn format_request(request: &AccessRequest) -> String {

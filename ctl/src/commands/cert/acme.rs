@@ -3,7 +3,9 @@
 use coffer_core::acme::KeySpec;
 use coffer_core::time::Timestamp;
 use coffer_proto::api;
-use coffer_proto::v1::{AcmeKey, CreateAcmeKeyRequest, RemoveAcmeKeyRequest, ResumeAcmeKeyRequest};
+use coffer_proto::v1::{
+    AcmeKey, AcmeKeyStatus, CreateAcmeKeyRequest, RemoveAcmeKeyRequest, ResumeAcmeKeyRequest,
+};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -87,8 +89,9 @@ async fn find(client: &Client, args: &CreateAcmeKeyArgs) -> Result<Option<Existi
 
     let mut keys = client.acme_keys().await?;
     keys.retain(|key| {
-        let is_in_use = key.uses > 0 && !["revoked", "suspended"].contains(&key.status.as_str());
-        (key.status == "open" || is_in_use) && is_same_set(&key.names, &names)
+        let is_in_use = key.uses > 0
+            && !matches!(key.status(), AcmeKeyStatus::Revoked | AcmeKeyStatus::Suspended);
+        (key.status() == AcmeKeyStatus::Open || is_in_use) && is_same_set(&key.names, &names)
     });
 
     // Any shorter time may be what is left of the requested lifetime.
@@ -137,6 +140,7 @@ async fn create(client: &Client, args: &CreateAcmeKeyArgs) -> Result<(), Failure
 }
 
 fn row(key: AcmeKey) -> Row {
+    let status = key.status().to_string();
     plain_row(vec![
         key.id,
         key.profile,
@@ -144,7 +148,7 @@ fn row(key: AcmeKey) -> Row {
         format!("{}/{}", key.uses, key.uses_max),
         format_relative_time(key.expires_at),
         key.creator,
-        key.status,
+        status,
         key.service,
         timestamp(key.expires_at),
         key.credential,

@@ -9,7 +9,7 @@ use coffer_core::secret::Class;
 use coffer_pki::workload::CHAIN_BYTES_MAX;
 use coffer_proto::api;
 use coffer_proto::v1::{
-    CaCert, CertAuthorityStatus, CertRotation, CertRotationPhase as Phase,
+    CaCert, CaState, CertAuthorityStatus, CertRotation, CertRotationPhase as Phase,
     RotateCertAuthorityRequest,
 };
 use serde::Serialize;
@@ -133,7 +133,7 @@ async fn follow(client: &Client, status: CertAuthorityStatus, detach: bool) -> R
     if status.phase() == Phase::None {
         // Name the root, because another operator may have aborted the rotation.
         page.line(Tone::Good, "The rotation has ended.");
-        for root in status.cas.iter().filter(|ca| ca.is_root && ca.state == "active") {
+        for root in status.cas.iter().filter(|ca| ca.is_root && ca.state() == CaState::Active) {
             page.entry(Tone::Plain, "Root: ", &root.subject);
         }
         page.line(Tone::Plain, UPDATE_CLIENTS);
@@ -179,7 +179,7 @@ fn print(status: &CertAuthorityStatus) -> Result<(), Failure> {
     rows.extend(status.cas.iter().map(|ca| {
         vec![
             kind(ca).to_owned(),
-            ca.state.clone(),
+            ca.state().to_string(),
             format_relative_time(ca.expires_at),
             ca.subject.clone(),
         ]
@@ -237,7 +237,7 @@ fn print_json(status: &CertAuthorityStatus) -> Result<(), Failure> {
         kind: kind(ca),
         subject: &ca.subject,
         expires_at: timestamp(ca.expires_at),
-        status: &ca.state,
+        status: ca.state().word(),
     });
     let details = AuthorityDetails {
         cas: cas.collect(),

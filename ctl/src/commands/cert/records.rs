@@ -43,7 +43,7 @@ pub(super) struct CertDetails {
     r#use: String,
     issued_at: String,
     expires_at: String,
-    status: String,
+    status: &'static str,
     revoked_at: Option<String>,
     revocation_reason: Option<String>,
     key_digest: String,
@@ -53,6 +53,7 @@ pub(super) struct CertDetails {
 impl From<Cert> for CertDetails {
     fn from(cert: Cert) -> Self {
         Self {
+            status: cert.status().word(),
             serial: cert.serial,
             names: cert.names,
             profile: cert.profile,
@@ -60,7 +61,6 @@ impl From<Cert> for CertDetails {
             r#use: cert.usage,
             issued_at: timestamp(cert.issued_at),
             expires_at: timestamp(cert.expires_at),
-            status: cert.status,
             revoked_at: cert.revoked_at.map(timestamp),
             revocation_reason: cert.revoked_at.map(|_| cert.revocation_reason),
             key_digest: cert.key_digest,
@@ -157,13 +157,14 @@ fn filter_value(filter: &FilterArgs, key: &str) -> Result<String, Failure> {
 }
 
 fn row(cert: Cert) -> Row {
+    let status = cert.status().to_string();
     plain_row(vec![
         cert.serial,
         cert.names.join(", "),
         cert.holder,
         cert.profile,
         format_relative_time(cert.expires_at),
-        cert.status,
+        status,
         cert.usage,
         timestamp(cert.issued_at),
         timestamp(cert.expires_at),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use coffer_core::words::{quoted, truncated_list};
-use coffer_proto::v1::ExposureSignature;
+use coffer_proto::v1::{ExposureSignature, ItemKind};
 use coffer_shared::wording::exposure::{closure, holders, versions};
 use serde::Serialize;
 
@@ -79,8 +79,8 @@ pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Fa
     if *format == Format::Json {
         let items = report.items.iter().map(|item| ItemJson {
             item: &item.name,
-            kind: &item.kind,
-            state: &item.state,
+            kind: item.kind().word(),
+            state: item.state().word(),
             versions: &item.versions,
             read: &item.read_versions,
             holders: &item.holders,
@@ -108,8 +108,8 @@ pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Fa
     let rows = report.items.iter().map(|item| {
         plain_row(vec![
             item.name.clone(),
-            item.kind.clone(),
-            item.state.clone(),
+            item.kind().to_string(),
+            item.state().to_string(),
             versions(&item.versions),
             versions(&item.read_versions),
             holders(item),
@@ -167,11 +167,11 @@ pub(super) fn page(report: &Report) -> Page {
 
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for item in &report.items {
-        let group = match item.kind.as_str() {
-            "creation" => (0, "Created or changed", ""),
-            "config" => (0, "To review: ", item.reason.as_str()),
-            "secret" | "duplicate" => (2, "Secrets: ", item.reason.as_str()),
-            "certificates" => (3, "Certificates: ", item.reason.as_str()),
+        let group = match item.kind() {
+            ItemKind::Creation => (0, "Created or changed", ""),
+            ItemKind::Config => (0, "To review: ", item.reason.as_str()),
+            ItemKind::Secret | ItemKind::Duplicate => (2, "Secrets: ", item.reason.as_str()),
+            ItemKind::Certificates => (3, "Certificates: ", item.reason.as_str()),
             _ => (1, "Cluster: ", item.reason.as_str()),
         };
         groups.entry(group).or_default().push(item);
@@ -192,20 +192,20 @@ pub(super) fn page(report: &Report) -> Page {
 
 fn append_item(page: &mut Page, item: &Item) {
     let is_open = item.closed.is_none();
-    page.span(if is_open { Tone::Warning } else { Tone::Good }, &format!("  {:11}", item.state));
+    page.span(if is_open { Tone::Warning } else { Tone::Good }, &format!("  {:11}", item.state()));
     page.span(Tone::Plain, format!("{}  {}", item.name, versions(&item.versions)).trim_end());
     if !item.read_versions.is_empty() {
         page.span(Tone::Bad, &format!("  (read {})", versions(&item.read_versions)));
     }
     page.line(Tone::Plain, "");
 
-    let remedy = match item.kind.as_str() {
+    let remedy = match item.kind() {
         _ if !is_open => "",
-        "creation" => "to remove it: ",
+        ItemKind::Creation => "to remove it: ",
         _ if ["cluster:nodes", "cluster:settings"].contains(&item.name.as_str()) => {
             "look for anything that you do not recognize: "
         }
-        "key" | "config" | "gap" | "access" => "run: ",
+        ItemKind::Key | ItemKind::Config | ItemKind::Gap | ItemKind::Access => "run: ",
         _ if item.remedy.starts_with("coffer secret edit") => {
             "rounds replace only its password; for its other fields: "
         }
@@ -213,7 +213,7 @@ fn append_item(page: &mut Page, item: &Item) {
     };
 
     let details = [
-        ("", if item.kind == "creation" { item.reason.as_str() } else { "" }),
+        ("", if item.kind() == ItemKind::Creation { item.reason.as_str() } else { "" }),
         ("held by ", &holders(item)),
         ("round: ", &item.round_problem),
         (remedy, if remedy.is_empty() { "" } else { &item.remedy }),
@@ -249,7 +249,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
     } else if open.is_empty() {
         let mut counts = BTreeMap::<_, usize>::new();
         for item in &report.items {
-            *counts.entry(&item.state).or_default() += 1;
+            *counts.entry(item.state().word()).or_default() += 1;
         }
         let counts: Vec<_> =
             counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
@@ -275,28 +275,28 @@ fn append_next_steps(page: &mut Page, report: &Report) {
     };
 
     let case = format!("case:{}", case.number);
-    let has_kind = |kind| open.iter().any(|item| item.kind == kind);
+    let has_kind = |kind| open.iter().any(|item| item.kind() == kind);
     let needs = |command| open.iter().any(|item| item.remedy.starts_with(command));
-    if has_kind("creation") {
+    if has_kind(ItemKind::Creation) {
         step(
             "First review what the subject created. Remove each item, or keep it:",
             &format!("exposure adopt {case} ITEM"),
         );
     }
-    if has_kind("config") {
+    if has_kind(ItemKind::Config) {
         step(
             "Check that the subject has planted nothing in each config or variable, and confirm that:",
             &format!("exposure confirm {case} ITEM"),
         );
     }
-    if has_kind("key") {
+    if has_kind(ItemKind::Key) {
         step(
             "Before the secrets, run the command of each 'cluster:' item, and confirm it:",
             &format!("exposure confirm {case} ITEM"),
         );
     }
 
-    if has_kind("certificates") || needs("coffer exposure rotate case:") {
+    if has_kind(ItemKind::Certificates) || needs("coffer exposure rotate case:") {
         step(
             "Replace the scheduled secrets and the certificates:",
             &format!("exposure rotate {case}"),
@@ -331,7 +331,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
             &format!("exposure confirm {case} ITEM"),
         );
     }
-    if open.iter().any(|item| item.kind == "key" || !item.versions.is_empty()) {
+    if open.iter().any(|item| item.kind() == ItemKind::Key || !item.versions.is_empty()) {
         step(
             "If a value is not sensitive, accept it instead:",
             &format!("exposure accept {case} ITEM --reason TEXT"),
@@ -375,9 +375,10 @@ pub(in crate::commands) async fn summarize(client: &Client, subject: &str) -> io
     list("could have obtained these secrets", |item| {
         !item.versions.is_empty() && item.read_versions.is_empty()
     });
-    list("had access to these parts of the cluster", |item| item.kind == "key");
-    list("may have written these configs and variables", |item| item.kind == "config");
-    let left = open().filter(|item| ["creation", "certificates"].contains(&item.kind.as_str()));
+    list("had access to these parts of the cluster", |item| item.kind() == ItemKind::Key);
+    list("may have written these configs and variables", |item| item.kind() == ItemKind::Config);
+    let left =
+        open().filter(|item| matches!(item.kind(), ItemKind::Creation | ItemKind::Certificates));
     for (position, item) in left.enumerate() {
         if position == 0 {
             page.entry(

@@ -7,6 +7,7 @@ use std::time::Duration;
 use coffer_core::exposure::matches_item;
 use coffer_core::limits::CASE_PATIENCE_SECS;
 use coffer_core::words::{quoted, truncated_list};
+use coffer_proto::v1::ItemState;
 use tokio::time::{Instant, sleep};
 
 use super::{NAMES_SHOWN, change_items, report, request};
@@ -25,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(CASE_PATIENCE_SECS);
 pub(super) async fn run(host: &Host, args: RotateArgs) -> Result<(), Failure> {
     let before = Client::connect(host).await?.exposure(&args.case, None, false).await?;
     let frozen = before.items.iter().filter(|item| {
-        item.state == "frozen"
+        item.state() == ItemState::Frozen
             && ["service:", "volume:"].iter().any(|kind| item.name.starts_with(kind))
     });
     let frozen: Vec<_> = frozen.map(|item| item.name.clone()).collect();

@@ -124,7 +124,7 @@ async fn swarm_events(
 }
 
 fn matches_filters(filters: &KeyValueFilters, event: &v1::Event) -> bool {
-    let kind = event.kind.as_str();
+    let kind = event.kind().word();
     if !KINDS.contains(&kind) || !can_match(filters, "swarm", &[kind], ENGINE_KINDS) {
         return false;
     }
@@ -132,7 +132,7 @@ fn matches_filters(filters: &KeyValueFilters, event: &v1::Event) -> bool {
     // A filter that is named after one type of object excludes all the other types.
     let is_object = |reference: &str| reference == event.id || reference == event.name;
     KINDS.iter().all(|&name| filters.matches(name, |value| name == kind && is_object(value)))
-        && filters.matches("event", |action| action == event.action)
+        && filters.matches("event", |action| action == event.action().word())
         && filters.matches_labels("label", &attributes(event))
 }
 
@@ -143,8 +143,8 @@ fn attributes(event: &v1::Event) -> BTreeMap<String, String> {
 
 fn format_event(event: &v1::Event) -> String {
     let object = json!({
-        "Type": event.kind,
-        "Action": event.action,
+        "Type": event.kind().word(),
+        "Action": event.action().word(),
         "Actor": { "ID": event.id, "Attributes": attributes(event) },
         "scope": "swarm",
         "time": event.at / 1_000_000_000,

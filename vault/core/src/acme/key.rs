@@ -86,19 +86,6 @@ pub enum KeyStatus {
     Revoked,
 }
 
-impl fmt::Display for KeyStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Open => "open",
-            Self::UsedUp => "used up",
-            Self::Expired => "expired",
-            Self::Closed => "closed",
-            Self::Suspended => "suspended",
-            Self::Revoked => "revoked",
-        })
-    }
-}
-
 fn invalid(text: impl fmt::Display) -> AccessRefusal {
     RefusalKind::Invalid.with_message(text.to_string())
 }

@@ -117,7 +117,7 @@ fn account(account: &Account, binding: String) -> Resource {
 fn order(order: &Order) -> Resource {
     Resource::Order(v1::AcmeOrder {
         id: order.id.to_string(),
-        status: order.status().to_owned(),
+        status: v1::AcmeStatus::from_word(order.status()).unwrap_or_default().into(),
         expires_at: order.expiry_secs,
         identifiers: order.contents.identifiers.iter().map(identifier).collect(),
         not_after: order.contents.not_after_secs,
@@ -126,8 +126,8 @@ fn order(order: &Order) -> Resource {
     })
 }
 
-fn status(is_deactivated: bool) -> String {
-    if is_deactivated { "deactivated" } else { "valid" }.to_owned()
+fn status(is_deactivated: bool) -> i32 {
+    if is_deactivated { v1::AcmeStatus::Deactivated } else { v1::AcmeStatus::Valid }.into()
 }
 
 fn identifier(Identifier { kind, value }: &Identifier) -> v1::AcmeIdentifier {

@@ -1,9 +1,17 @@
 //! Converts the core's states and kinds to the API's enums.
 
+use coffer_core::access::Verdict;
+use coffer_core::acme::KeyStatus;
+use coffer_core::catalog::Health;
+use coffer_core::exposure::{ItemKind, ItemState};
+use coffer_core::secret::Class;
 use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::rotation::RoundStep;
 use coffer_core::service::holder::HolderState;
 use coffer_core::service::volume::{CopyState, HolderKind, OnRotation};
+use coffer_core::state::CertificateStatus;
+use coffer_core::state::command::ObjectKind;
+use coffer_core::state::event::EventAction;
 use coffer_proto::v1;
 
 /// A state or kind that has an enum in the API.
@@ -27,9 +35,33 @@ macro_rules! to_wire {
 
 to_wire! {
     CanaryResult => CanaryState { Passed, Untested, Failed, Aborted }
+    CertificateStatus => CertStatus { Valid, Overdue, Replaced, Revoked, Expired, Untrusted }
+    Class => ObjectKind { Secret, Config }
     CopyState => VolumeState { Failed, Retained, Down, Updating, Removing, Ready }
+    EventAction => EventAction { Create, Update, Remove }
+    Health => CheckStatus { Passing, Warning, Critical }
     HolderKind => HolderKind { Task, Volume, Container, Unit }
     HolderState => HolderState { Delivered, Opened, Stale, Behind, Failing }
+    ItemKind => ItemKind { Access, Gap, Creation, Key, Config, Certificates, Secret, Duplicate }
+    ItemState => ItemState {
+        Exposed, Active, Frozen, Held, Replaced, Disabled, Removed, Confirmed, Accepted, Adopted
+    }
+    KeyStatus => AcmeKeyStatus { Open, UsedUp, Expired, Closed, Suspended, Revoked }
     OnRotation => OnRotation { Nothing, Signal, Restart }
     RoundStep => RoundStep { Idle, Waiting, Testing, Canary, Halted }
+    Verdict => AccessRequestStatus { Approved, Denied, Withdrawn }
+}
+
+impl ToWire for ObjectKind {
+    fn to_wire(&self) -> i32 {
+        i32::from(match self {
+            Self::Secret => v1::ObjectKind::Secret,
+            Self::Config => v1::ObjectKind::Config,
+            Self::Service => v1::ObjectKind::Service,
+            Self::Volume => v1::ObjectKind::Volume,
+            Self::Node => v1::ObjectKind::Node,
+            Self::Cluster => v1::ObjectKind::Swarm,
+            Self::Token => v1::ObjectKind::Token,
+        })
+    }
 }

@@ -5,9 +5,9 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use coffer_core::access::Kind;
 use coffer_core::words::quoted;
-use coffer_proto::v1;
 use coffer_proto::v1::change_case_request::Change;
 use coffer_proto::v1::policy_client::PolicyClient;
+use coffer_proto::v1::{self, ItemKind, ItemState};
 use coffer_shared::wording::exposure as wording;
 use futures_util::future::try_join;
 use serde::Deserialize;
@@ -201,20 +201,25 @@ impl CasePage {
 
     /// Returns the decisions that the user can make about an item.
     fn decisions_for(&self, item: &v1::ExposureItem) -> &'static [&'static str] {
-        let may_decide = match item.kind.as_str() {
-            "secret" | "duplicate" => self.permissions.on(Kind::Secret, &item.name).write,
+        let may_decide = match item.kind() {
+            ItemKind::Secret | ItemKind::Duplicate => {
+                self.permissions.on(Kind::Secret, &item.name).write
+            }
             // The cluster knows which permission each of the others needs.
             _ => [Kind::Service, Kind::Access]
                 .iter()
                 .any(|kind| self.permissions.may_write_any(*kind)),
         };
-        match (item.kind.as_str(), item.state.as_str()) {
+        match (item.kind(), item.state()) {
             _ if self.number.is_none() || !may_decide => &[],
-            (_, "confirmed" | "accepted") => &["reopen"],
+            (_, ItemState::Confirmed | ItemState::Accepted) => &["reopen"],
             _ if item.closed.is_some() => &[],
-            ("access" | "gap", _) => &[],
-            ("creation", _) => &["adopt"],
-            ("certificates", _) | ("secret" | "duplicate" | "key", "exposed") => &["accept"],
+            (ItemKind::Access | ItemKind::Gap, _) => &[],
+            (ItemKind::Creation, _) => &["adopt"],
+            (ItemKind::Certificates, _)
+            | (ItemKind::Secret | ItemKind::Duplicate | ItemKind::Key, ItemState::Exposed) => {
+                &["accept"]
+            }
             _ => &["confirm", "accept"],
         }
     }

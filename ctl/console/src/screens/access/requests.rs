@@ -7,9 +7,9 @@ use askama::filters::HtmlSafe;
 use axum::extract::State;
 use axum::response::Redirect;
 use coffer_core::words::quoted;
-use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
 use coffer_proto::v1::requests_client::RequestsClient;
+use coffer_proto::v1::{self, AccessRequestStatus};
 use coffer_shared::wording;
 use futures_util::future::try_join;
 use serde::Deserialize;
@@ -39,18 +39,18 @@ struct RequestRow {
 
 impl RequestRow {
     fn new(mut message: v1::AccessRequest, now: i64) -> Self {
-        let tone = match message.status.as_str() {
-            "open" => Tone::Warn,
-            "approved" => Tone::Good,
-            "denied" => Tone::Bad,
+        let tone = match message.status() {
+            AccessRequestStatus::Open => Tone::Warn,
+            AccessRequestStatus::Approved => Tone::Good,
+            AccessRequestStatus::Denied => Tone::Bad,
             _ => Tone::Plain,
         };
         Self {
             binding: message.binding.take().unwrap_or_default(),
             duration: coffer_core::time::format_duration(message.duration_secs),
             expiry: Moment::new(now, message.until),
-            status: tone.badge(&message.status),
-            is_open: message.status == "open",
+            status: tone.badge(message.status().word()),
+            is_open: message.status() == AccessRequestStatus::Open,
             message,
         }
     }
@@ -138,7 +138,7 @@ pub(super) async fn approve(
 ) -> Result<Redirect, ConsoleError> {
     let request = v1::CloseAccessRequest { id: id.clone() };
     let error = call!(cluster, RequestsClient::approve(request)).await.err();
-    show_decision(&cluster, &id, "approved", error).await
+    show_decision(&cluster, &id, AccessRequestStatus::Approved, error).await
 }
 
 pub(super) async fn deny(
@@ -147,18 +147,18 @@ pub(super) async fn deny(
 ) -> Result<Redirect, ConsoleError> {
     let request = v1::CloseAccessRequest { id: id.clone() };
     let error = call!(cluster, RequestsClient::deny(request)).await.err();
-    show_decision(&cluster, &id, "denied", error).await
+    show_decision(&cluster, &id, AccessRequestStatus::Denied, error).await
 }
 
 /// Redirects to the request. The second half of a double click is not an error.
 async fn show_decision(
     cluster: &Cluster,
     id: &str,
-    status: &str,
+    status: AccessRequestStatus,
     error: Option<ConsoleError>,
 ) -> Result<Redirect, ConsoleError> {
     if let Some(error) = error
-        && !find(cluster, id).await.is_ok_and(|row| row.message.status == status)
+        && !find(cluster, id).await.is_ok_and(|row| row.message.status() == status)
     {
         return Err(error);
     }

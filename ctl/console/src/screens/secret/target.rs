@@ -128,9 +128,6 @@ pub(super) fn has_label(version: &v1::Version, label: &str) -> bool {
 
 /// Returns the version that a canary is testing now.
 pub(super) fn running_canary(value: &v1::Secret) -> Option<u32> {
-    value
-        .canary
-        .as_ref()
-        .filter(|canary| canary.state() == v1::CanaryState::Running)
-        .map(|canary| canary.version)
+    let canary = value.canary.as_ref()?;
+    (canary.state() == v1::CanaryState::Running).then_some(canary.version)
 }

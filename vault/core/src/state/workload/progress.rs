@@ -34,17 +34,6 @@ pub enum CertificateStatus {
 }
 
 impl CertificateStatus {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Valid => "valid",
-            Self::Overdue => "overdue",
-            Self::Replaced => "replaced",
-            Self::Revoked => "revoked",
-            Self::Expired => "expired",
-            Self::Untrusted => "untrusted",
-        }
-    }
-
     pub fn is_in_use(self) -> bool {
         matches!(self, Self::Valid | Self::Overdue)
     }

@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::login::resolve_login_addr;
 use crate::api::convert::request_context;
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
@@ -58,7 +59,7 @@ impl AcmeKeys for Daemon {
                 _ => String::new(),
             },
             from: key.origin.from.iter().map(ToString::to_string).collect(),
-            status: view.state.acme_key_status(key, now).to_string(),
+            status: view.state.acme_key_status(key, now).to_wire(),
         });
 
         Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))

@@ -8,6 +8,7 @@ use coffer_proto::v1::catalog_instances_request::Scope;
 use tonic::{Request, Response, Status};
 
 use crate::api::blocking::Topic;
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
@@ -113,7 +114,7 @@ fn encode_node(node: CatalogNode) -> v1::CatalogNode {
         id: node.id.map_or_else(|| node.name.clone(), |id| id.to_string()),
         name: node.name,
         address: node.address.to_string(),
-        status: node.status.as_str().to_owned(),
+        status: node.status.to_wire(),
     }
 }
 
@@ -122,7 +123,7 @@ fn encode_instance(instance: Instance) -> v1::CatalogInstance {
         id: check.id,
         name: check.name,
         kind: check.kind.to_owned(),
-        status: check.status.as_str().to_owned(),
+        status: check.status.to_wire(),
     });
     v1::CatalogInstance {
         id: instance.id,

@@ -105,16 +105,16 @@ fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthoritySt
     };
 
     let state_of = |ca: &Ca| match ca.id {
-        id if id == authority.active || id == authority.root().id => "active",
-        _ if authority.is_next(ca) => "next",
-        _ => "retired",
+        id if id == authority.active || id == authority.root().id => v1::CaState::Active,
+        _ if authority.is_next(ca) => v1::CaState::Next,
+        _ => v1::CaState::Retired,
     };
     let to_message = |ca: &Ca| v1::CaCert {
         id: ca.id.to_string(),
         is_root: ca.is_root(),
         subject: ca.subject.clone(),
         expires_at: ca.expiry_secs,
-        state: state_of(ca).to_owned(),
+        state: state_of(ca).into(),
         has_key: state.workload().keys.contains_key(&ca.id),
     };
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coffer_core::access::{Kind, Verb};
-use coffer_core::state::event::{Change, Event, EventAction};
+use coffer_core::state::event::{Change, Event};
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_proto::v1;
@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert::payer;
+use crate::api::enums::ToWire as _;
 use crate::node::Daemon;
 
 /// The maximum number of events in a batch, and in the queue to a slow watcher. Other events stay
@@ -123,12 +124,6 @@ async fn send(
 }
 
 fn message(event: Event) -> v1::Event {
-    let action = match event.action {
-        EventAction::Create => "create",
-        EventAction::Update => "update",
-        EventAction::Remove => "remove",
-    };
-
     let mut changes = BTreeMap::new();
     for Change { attribute, old, new } in event.changes.iter().flat_map(|changes| changes.iter()) {
         changes.insert(format!("{attribute}.old"), old.clone());
@@ -138,8 +133,8 @@ fn message(event: Event) -> v1::Event {
     v1::Event {
         index: event.index,
         at: i64::try_from(event.at.nanos()).unwrap_or(i64::MAX),
-        kind: event.kind.to_string(),
-        action: action.to_owned(),
+        kind: event.kind.to_wire(),
+        action: event.action.to_wire(),
         id: event.id.to_string(),
         name: event.name.to_string(),
         changes,

@@ -27,6 +27,7 @@ use super::subjects::invalid;
 use crate::api::admission::ResponseStream;
 use crate::api::cluster::ca::admit_status;
 use crate::api::convert::{self, nanos, request_context};
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
@@ -374,8 +375,8 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
 
     v1::ExposureItem {
         name: item.name().to_owned(),
-        kind: item.kind.to_string(),
-        state: item.state.to_string(),
+        kind: item.kind.to_wire(),
+        state: item.state.to_wire(),
         reason: rights.reason_text(&item.reason).to_owned(),
         versions: item.versions.clone(),
         read_versions: read.copied().filter(|number| item.versions.contains(number)).collect(),

@@ -109,7 +109,7 @@ fn describe_verdict(state: &State, rights: &Rights, verdict: &Verdict) -> v1::Ve
         if let Some((class, name)) = visible_name(state, rights, *id) {
             let name = name.to_owned();
             rollbacks.push(v1::SuggestedRollback {
-                class: class.to_string(),
+                class: class.to_wire(),
                 name,
                 version: *version,
             });

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 use super::policy::encode_effect;
 use super::subjects::{encode_binding, invalid};
 use crate::api::convert::{self, nanos, request_context};
+use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
@@ -150,7 +151,10 @@ fn encode_request(
         duration_secs: grant.duration_secs,
         reason: grant.reason.as_str().to_owned(),
         until: nanos(*until),
-        status: decision.as_ref().map_or("open", |decision| decision.verdict.as_str()).to_owned(),
+        status: decision.as_ref().map_or_else(
+            || v1::AccessRequestStatus::Open.into(),
+            |decision| decision.verdict.to_wire(),
+        ),
         closed_by: closed_by.map_or_default(ToString::to_string),
         effects: effects.unwrap_or_default().listed.into_iter().map(encode_effect).collect(),
     }

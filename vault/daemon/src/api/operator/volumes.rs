@@ -217,7 +217,9 @@ fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
         updated_at: nanos(volume.meta.updated_at),
         spec: Some(v1::VolumeSpec { placement, ..message::encode_volume(name, contents) }),
         is_hidden,
-        state: copies.first().map_or(VolumeState::Unplaced.into(), |(state, ..)| state.to_wire()),
+        state: copies
+            .first()
+            .map_or_else(|| VolumeState::Unplaced.into(), |(state, ..)| state.to_wire()),
         ready_nodes: ready.try_into().unwrap_or(u32::MAX),
         total_nodes: copies.len().try_into().unwrap_or(u32::MAX),
         ..v1::Volume::default()

@@ -313,7 +313,7 @@ fn cert(record: &Record, status: CertificateStatus) -> v1::Cert {
         usage: request.usage.map_or("", Usage::as_str).to_owned(),
         issued_at: record.issued_secs,
         expires_at: record.expiry_secs,
-        status: status.as_str().to_owned(),
+        status: status.to_wire(),
         revoked_at: record.revoked.map(|revocation| revocation.at_secs),
         revocation_reason: record
             .revoked

@@ -10,7 +10,7 @@ use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::Manager;
 use coffer_manager::reports::PeerReport;
-use coffer_proto::v1;
+use coffer_proto::v1::{self, ExpiryKind};
 use futures_util::future::OptionFuture;
 use futures_util::stream;
 use tokio::time::{Instant, sleep};
@@ -144,8 +144,8 @@ fn add_requests(
 }
 
 fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::UpcomingExpiry> {
-    let entry = |kind: Kind, name: &str, expires_at, is_certificate| v1::UpcomingExpiry {
-        kind: kind.to_string(),
+    let entry = |kind: ExpiryKind, name: &str, expires_at, is_certificate| v1::UpcomingExpiry {
+        kind: kind.into(),
         name: name.to_owned(),
         at: nanos(expires_at),
         is_certificate,
@@ -156,16 +156,17 @@ fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::Upcomi
         let stored = state.secrets().by_name(&Folded::of(&secret.name));
         let certificate_expiry = stored.and_then(|stored| stored.certificate_expiry());
         let is_certificate = certificate_expiry == Some(secret.expires_at);
-        entry(Kind::Secret, &secret.name, secret.expires_at, is_certificate)
+        entry(ExpiryKind::Secret, &secret.name, secret.expires_at, is_certificate)
     });
 
     let stored = manager.metrics().stored_certificates.list_undated(state);
     let certificates = stored.iter().filter_map(|certificate| {
         let (kind, name) = certificate.object.split_once(' ')?;
+        let expiry_kind = ExpiryKind::from_word(kind)?;
         let kind = Kind::parse(kind).ok()?;
         let expires_at = from_secs(certificate.validity.not_after_secs);
         (expires_at > now && rights.may(Verb::See, kind, name))
-            .then(|| entry(kind, name, expires_at, true))
+            .then(|| entry(expiry_kind, name, expires_at, true))
     });
     secrets.chain(certificates).collect()
 }
@@ -186,7 +187,7 @@ impl IssuedCertificates {
             let entries = Timeline::of(state, rights, &[], now.secs()).entries.into_iter();
             let issued =
                 entries.filter(|entry| entry.kind == "issued").map(|entry| v1::UpcomingExpiry {
-                    kind: Kind::Cert.to_string(),
+                    kind: ExpiryKind::Cert.into(),
                     name: entry.name,
                     at: nanos(from_secs(entry.validity.not_after_secs)),
                     is_certificate: true,
