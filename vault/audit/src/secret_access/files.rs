@@ -187,7 +187,7 @@ pub(super) fn verify(
     should_continue: &dyn Fn() -> bool,
 ) -> Result<(u64, u64), String> {
     let mut first = 0;
-    let mut last = 0;
+    let mut last: u64 = 0;
     // The oldest line cannot be checked, because its predecessor has been deleted.
     let mut previous: Option<String> = None;
 
