@@ -249,7 +249,7 @@ impl Client {
 
     /// Checks that the daemon is responding. Even an error response passes the check.
     pub(crate) async fn probe(&self) -> Result<(), CallError> {
-        match self.call(api::swarm::INSPECT, v1::InspectSwarmRequest {}).await {
+        match self.call(api::cluster::INSPECT, v1::InspectClusterRequest {}).await {
             Ok(_) | Err(CallError::Refused { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -261,29 +261,29 @@ impl Client {
         settings: &ClusterSettingsArgs,
     ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
         let autolock = request.autolock;
-        let request = v1::InitRequest { settings: Some(swarm_settings(settings)), ..request };
-        validate_init(self.call(api::swarm::INIT, request).await?, autolock)
+        let request = v1::InitRequest { settings: Some(cluster_settings(settings)), ..request };
+        validate_init(self.call(api::cluster::INIT, request).await?, autolock)
     }
 
     pub(crate) async fn join_tokens(&self) -> Result<JoinTokensResponse, CallError> {
-        validate_join_tokens(self.call(api::swarm::JOIN_TOKENS, v1::JoinTokensRequest {}).await?)
+        validate_join_tokens(self.call(api::cluster::JOIN_TOKENS, v1::JoinTokensRequest {}).await?)
     }
 
     /// Returns the root certificate as PEM.
     pub(crate) async fn root(&self) -> Result<String, CallError> {
-        let response = self.call(api::swarm::INSPECT, v1::InspectSwarmRequest {}).await?;
+        let response = self.call(api::cluster::INSPECT, v1::InspectClusterRequest {}).await?;
         non_empty(response.root_certificate, "the root certificate")
     }
 
     /// Returns the cluster's current log index.
     pub(crate) async fn index(&self) -> Result<u64, CallError> {
-        let response = self.call(api::swarm::INSPECT, v1::InspectSwarmRequest {}).await?;
+        let response = self.call(api::cluster::INSPECT, v1::InspectClusterRequest {}).await?;
         Ok(response.index)
     }
 
     /// Starts a data key rotation, or joins the one in progress.
     pub(crate) async fn rotate_keys(&self) -> Result<KeyStatus, CallError> {
-        let response = self.call(api::swarm::ROTATE_KEYS, v1::RotateKeysRequest {}).await?;
+        let response = self.call(api::cluster::ROTATE_KEYS, v1::RotateKeysRequest {}).await?;
         require_key_status(response.status)
     }
 
@@ -291,7 +291,7 @@ impl Client {
     pub(crate) async fn watch_keys(
         &self,
     ) -> Result<ResponseStream<v1::KeyStatusResponse, KeyStatus>, CallError> {
-        self.watch(api::swarm::WATCH_KEYS, v1::KeyStatusRequest {}, |response| {
+        self.watch(api::cluster::WATCH_KEYS, v1::KeyStatusRequest {}, |response| {
             require_key_status(response.status)
         })
         .await
@@ -304,7 +304,7 @@ impl Client {
         args: &UpdateClusterArgs,
         dry_run: bool,
     ) -> Result<Option<PendingKey>, CallError> {
-        let mut settings = swarm_settings(&args.settings);
+        let mut settings = cluster_settings(&args.settings);
         if let Some(name) = &args.api_cert {
             let chain =
                 if name == "none" && args.api_key.is_none() { String::new() } else { name.clone() };
@@ -312,13 +312,13 @@ impl Client {
             settings.api.get_or_insert_default().secrets = Some(v1::ApiPortSecrets { chain, key });
         }
         let settings = Some(settings);
-        let request = v1::UpdateSwarmRequest { autolock: args.autolock, settings, dry_run };
-        self.call(api::swarm::UPDATE, request).await?.pending_key.map(pending_key).transpose()
+        let request = v1::UpdateClusterRequest { autolock: args.autolock, settings, dry_run };
+        self.call(api::cluster::UPDATE, request).await?.pending_key.map(pending_key).transpose()
     }
 
     /// Waits until the managers have applied the last autolock change to their disks.
     pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
-        self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::AWAIT_LOCK, v1::AwaitLockRequest {})
+        self.call_within(ROLE_CHANGE_DEADLINE, api::cluster::AWAIT_LOCK, v1::AwaitLockRequest {})
             .await
     }
 
@@ -326,7 +326,7 @@ impl Client {
     /// first.
     pub(crate) async fn unlock_keys(&self, rotate: bool) -> Result<UnlockKeys, CallError> {
         let request = v1::UnlockKeyRequest { rotate, dry_run: false };
-        let response = self.call(api::swarm::UNLOCK_KEY, request).await?;
+        let response = self.call(api::cluster::UNLOCK_KEY, request).await?;
         Ok(UnlockKeys {
             active: Some(Zeroizing::new(response.unlock_key)).filter(|key| !key.is_empty()),
             pending: response.pending_key.map(pending_key).transpose()?,
@@ -439,8 +439,8 @@ fn transport_error(host: &Host, error: &(dyn std::error::Error + 'static)) -> Ca
     CallError::Broken { host: host.clone(), reason }
 }
 
-fn swarm_settings(args: &ClusterSettingsArgs) -> v1::SwarmSettings {
-    v1::SwarmSettings {
+fn cluster_settings(args: &ClusterSettingsArgs) -> v1::ClusterSettings {
+    v1::ClusterSettings {
         task_history_limit: args.task_history_limit,
         keep_deleted_secs: args.keep_deleted,
         cert_expiry_secs: args.cert_expiry,
@@ -459,7 +459,7 @@ fn swarm_settings(args: &ClusterSettingsArgs) -> v1::SwarmSettings {
             },
             min_tls: args.min_tls.clone(),
         }),
-        ..v1::SwarmSettings::default()
+        ..v1::ClusterSettings::default()
     }
 }
 

@@ -188,7 +188,7 @@ pub fn wait_for_listed_status(manager: &Node, id: &str, expected: &str) {
 
 /// Returns a manager's data key status, or `None` if it does not respond.
 pub fn keys(node: &Node) -> Option<KeyStatus> {
-    let response = Wire::of(node).call("/coffer.v1.Swarm/KeyStatus", Vec::new()).ok()?;
+    let response = Wire::of(node).call("/coffer.v1.Cluster/KeyStatus", Vec::new()).ok()?;
     KeyStatusResponse::decode(&response[..]).ok()?.status
 }
 

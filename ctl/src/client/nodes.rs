@@ -16,14 +16,14 @@ impl Client {
     /// whether each of the other managers is reachable.
     pub(crate) async fn preview_force_new_cluster(&self) -> Result<RecoverableState, CallError> {
         let request = v1::InitRequest { dry_run: true, ..v1::InitRequest::default() };
-        let response = self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::INIT, request).await?;
+        let response = self.call_within(ROLE_CHANGE_DEADLINE, api::cluster::INIT, request).await?;
         Ok(response.recoverable.unwrap_or_default())
     }
 
     pub(crate) async fn force_new_cluster(&self) -> Result<InitResponse, CallError> {
         let request = v1::InitRequest { force_new_cluster: true, ..v1::InitRequest::default() };
         Ok(super::validate_init(
-            self.call_within(ROLE_CHANGE_DEADLINE, api::swarm::INIT, request).await?,
+            self.call_within(ROLE_CHANGE_DEADLINE, api::cluster::INIT, request).await?,
             false,
         )?
         .0)
@@ -34,7 +34,7 @@ impl Client {
         role: v1::NodeRole,
     ) -> Result<JoinTokensResponse, CallError> {
         let request = v1::RotateTokenRequest { role: role.into(), dry_run: false };
-        super::validate_join_tokens(self.call(api::swarm::ROTATE_TOKEN, request).await?)
+        super::validate_join_tokens(self.call(api::cluster::ROTATE_TOKEN, request).await?)
     }
 
     pub(crate) async fn nodes(&self) -> Result<v1::ListNodesResponse, CallError> {
@@ -96,6 +96,6 @@ impl Client {
 
     /// Returns the cluster's status as seen by this daemon.
     pub(crate) async fn status(&self) -> Result<v1::StatusResponse, CallError> {
-        self.call(api::swarm::STATUS, v1::StatusRequest {}).await
+        self.call(api::cluster::STATUS, v1::StatusRequest {}).await
     }
 }

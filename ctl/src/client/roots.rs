@@ -47,7 +47,7 @@ impl Client {
 
     /// Returns the certificate revocation list as PEM.
     pub(crate) async fn crl(&self) -> Result<String, CallError> {
-        let response = self.call(api::certificates::CRL, v1::CrlRequest {}).await?;
+        let response = self.call(api::node_certs::CRL, v1::CrlRequest {}).await?;
         non_empty(response.list, "the CRL")
     }
 

@@ -54,7 +54,7 @@ impl Client {
             return;
         }
 
-        let mut status = pin!(self.unary(api::swarm::STATUS, v1::StatusRequest {}));
+        let mut status = pin!(self.unary(api::cluster::STATUS, v1::StatusRequest {}));
         let lacks_leader = match timeout(STATUS_TIMEOUT, &mut status).await {
             Ok(status) => lacks_leader(status),
             // The status call can be slow too, because a manager waits for a leader before
@@ -82,7 +82,7 @@ impl Client {
     pub(crate) async fn until_leaderless(&self) {
         loop {
             sleep(NOTICE_DELAY).await;
-            if lacks_leader(self.unary(api::swarm::STATUS, v1::StatusRequest {}).await) {
+            if lacks_leader(self.unary(api::cluster::STATUS, v1::StatusRequest {}).await) {
                 return;
             }
         }

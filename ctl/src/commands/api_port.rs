@@ -60,7 +60,7 @@ impl<'a> ManagerRow<'a> {
 /// Prints the settings and the managers, or only the CA certificate.
 pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let port = client.call(api::swarm::API_PORT, ApiPortRequest {}).await?;
+    let port = client.call(api::cluster::API_PORT, ApiPortRequest {}).await?;
     if only_ca {
         return match port.ca.trim_end() {
             "" => Err(ClusterError::ApiPortOff.into()),
@@ -102,7 +102,7 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
 
 /// Shows the result of a change to the settings, and fails if a manager could not apply it.
 pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
-    let port = client.call(api::swarm::API_PORT, ApiPortRequest {}).await?;
+    let port = client.call(api::cluster::API_PORT, ApiPortRequest {}).await?;
     out::progress(format_args!("\n{}", manager_table(&port)))?;
     let listeners = || port.managers.iter().filter_map(|manager| manager.listener.as_ref());
     if let Some(failed) = listeners().find(|listener| !listener.problem.is_empty()) {

@@ -52,7 +52,7 @@ pub(crate) async fn run(host: &Host, args: CaArgs) -> Result<(), Failure> {
             let format = LineFormat::parse(list.format.as_deref())?;
             let request = VerifyCertificateLogRequest {};
             let report =
-                client.call_within(VERIFY_DEADLINE, api::certificates::VERIFY_LOG, request).await?;
+                client.call_within(VERIFY_DEADLINE, api::node_certs::VERIFY_LOG, request).await?;
             let head = HEXLOWER.encode(&report.head);
             let fields = json!({ "First": report.first, "Count": report.count, "Head": head });
             let text = verdict(report)?;
@@ -72,7 +72,7 @@ async fn list(client: &Client, args: &CaLogArgs) -> Result<(), Failure> {
     let request =
         CertificateLogRequest { limit: args.lines.unwrap_or(0), before: args.before.unwrap_or(0) };
     // Use a long timeout, because the daemon reads older entries from the audit log.
-    let log = client.call_within(VERIFY_DEADLINE, api::certificates::LOG, request).await?;
+    let log = client.call_within(VERIFY_DEADLINE, api::node_certs::LOG, request).await?;
     let rows = log.certificates.into_iter().map(row).collect();
     Listing { columns: COLUMNS, rows }.print(&format)
 }

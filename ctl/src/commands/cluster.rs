@@ -242,7 +242,7 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         volumes: args.volumes,
         if_missing: args.if_missing.is_set,
     };
-    let joining = client.call_within(JOIN_DEADLINE, api::swarm::JOIN, request);
+    let joining = client.call_within(JOIN_DEADLINE, api::cluster::JOIN, request);
     let joined = role_progress::show(host, "self", joining).await?;
     if !joined.done {
         return Err(ClusterError::StillJoining.into());
@@ -286,7 +286,7 @@ pub(crate) async fn leave(
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let request = LeaveRequest { force, unless_in_use: !yes };
-    let mut response = client.call_within(ROLE_CHANGE_DEADLINE, api::swarm::LEAVE, request).await?;
+    let mut response = client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::LEAVE, request).await?;
     if !response.holders.is_empty() {
         out::error_line("Leaving removes the files of this node's volumes, which are in use by:");
         for holder in &response.holders {
@@ -296,7 +296,7 @@ pub(crate) async fn leave(
             return Err(Failure::new("this node has not left: stop those holders, or pass --yes"));
         }
         let request = LeaveRequest { force, unless_in_use: false };
-        response = client.call_within(ROLE_CHANGE_DEADLINE, api::swarm::LEAVE, request).await?;
+        response = client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::LEAVE, request).await?;
     }
     if response.is_still_listed {
         out::error_line(

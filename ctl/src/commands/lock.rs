@@ -78,7 +78,7 @@ async fn activate_if_printed(
     // Unlike in other commands, a closed pipe is a failure here.
     printed.map_err(|error| LockError::NotPrinted(error.to_string()))?;
     let request = ActivateUnlockKeyRequest { version: key.version };
-    let activated = client.call(api::swarm::ACTIVATE_UNLOCK_KEY, request).await;
+    let activated = client.call(api::cluster::ACTIVATE_UNLOCK_KEY, request).await;
     activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?;
     Ok(())
 }
@@ -221,7 +221,7 @@ pub(crate) async fn read_key_and_unlock(client: &Client) -> Result<(), Failure> 
     };
     let text = std::str::from_utf8(&input).map_err(|_| LockError::Text)?;
     let request = UnlockRequest { unlock_key: text.trim().to_owned() };
-    client.call_within(ROLE_CHANGE_DEADLINE, api::swarm::UNLOCK, request).await?;
+    client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::UNLOCK, request).await?;
     Ok(())
 }
 

@@ -26,7 +26,7 @@ enum SetBackError {
 
 pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let time = client.call(api::swarm::TIME, TimeRequest { change: None }).await?;
+    let time = client.call(api::cluster::TIME, TimeRequest { change: None }).await?;
 
     if args.set_back {
         return set_back(host, &client, &time, args.yes).await;
@@ -37,7 +37,7 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     }
     if args.end_hold {
         let change = Some(Change::EndHold(true));
-        client.call(api::swarm::TIME, TimeRequest { change }).await?;
+        client.call(api::cluster::TIME, TimeRequest { change }).await?;
         return Ok(out::line("The hold has ended. Whatever has expired can now be deleted.")?);
     }
 
@@ -71,7 +71,7 @@ async fn set_back(
     }
 
     let change = Some(Change::SetBack(time.clocks));
-    let time = client.call(api::swarm::TIME, TimeRequest { change }).await?;
+    let time = client.call(api::cluster::TIME, TimeRequest { change }).await?;
     Ok(out::line(format_args!("The cluster's time is now {}.", date(time.now)))?)
 }
 

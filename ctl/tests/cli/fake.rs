@@ -16,12 +16,12 @@ use std::task::{Context, Poll};
 
 use coffer_proto::v1;
 use coffer_proto::v1::audit_server::AuditServer;
+use coffer_proto::v1::cluster_server::ClusterServer;
 use coffer_proto::v1::configs_server::ConfigsServer;
 use coffer_proto::v1::events_server::EventsServer;
 use coffer_proto::v1::nodes_server::NodesServer;
 use coffer_proto::v1::secrets_server::SecretsServer;
 use coffer_proto::v1::services_server::ServicesServer;
-use coffer_proto::v1::swarm_server::SwarmServer;
 use coffer_proto::v1::tokens_server::TokensServer;
 use futures_util::{StreamExt as _, stream};
 use tokio::net::UnixListener;
@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status};
 use tower::Service;
 
 use crate::support::Scratch;
-use defaults::{Nodes, Swarm, WithDefaults};
+use defaults::{Cluster, Nodes, WithDefaults};
 use values::StoredValue;
 
 pub(crate) const ROOT: &str = "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n";
@@ -136,7 +136,7 @@ impl Service<http::Request<Body>> for FakeService {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let service = WithDefaults(self.clone());
         match request.uri().path().split('/').nth(1) {
-            Some("coffer.v1.Swarm") => SwarmServer::new(service).call(request),
+            Some("coffer.v1.Cluster") => ClusterServer::new(service).call(request),
             Some("coffer.v1.Tokens") => TokensServer::new(service).call(request),
             Some("coffer.v1.Nodes") => NodesServer::new(service).call(request),
             Some("coffer.v1.Secrets") => SecretsServer::new(service).call(request),
@@ -155,7 +155,7 @@ fn respond<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
-impl Swarm for FakeService {
+impl Cluster for FakeService {
     async fn init(&self, _: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
         let was_initialized = std::mem::replace(&mut self.state().initialized, true);
         if was_initialized {
@@ -174,10 +174,10 @@ impl Swarm for FakeService {
 
     async fn update(
         &self,
-        request: Request<v1::UpdateSwarmRequest>,
-    ) -> RpcResult<v1::UpdateSwarmResponse> {
+        request: Request<v1::UpdateClusterRequest>,
+    ) -> RpcResult<v1::UpdateClusterResponse> {
         let autolock = request.into_inner().autolock == Some(true);
-        respond(v1::UpdateSwarmResponse {
+        respond(v1::UpdateClusterResponse {
             pending_key: autolock.then(|| pending_unlock_key(UNLOCK_KEY)),
             index: 1,
         })
@@ -222,18 +222,18 @@ impl Swarm for FakeService {
 
     async fn inspect(
         &self,
-        _: Request<v1::InspectSwarmRequest>,
-    ) -> RpcResult<v1::InspectSwarmResponse> {
+        _: Request<v1::InspectClusterRequest>,
+    ) -> RpcResult<v1::InspectClusterResponse> {
         let state = self.state();
         if !state.initialized {
             return Err(Status::unavailable(NOT_A_MANAGER));
         }
         let index = state.events.last().map_or(0, |event| event.index);
         let root_certificate = ROOT.to_owned();
-        respond(v1::InspectSwarmResponse {
+        respond(v1::InspectClusterResponse {
             index,
             root_certificate,
-            ..v1::InspectSwarmResponse::default()
+            ..v1::InspectClusterResponse::default()
         })
     }
 

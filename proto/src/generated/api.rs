@@ -24,30 +24,30 @@ pub const CALL_PATHS: &[&str] = &[
     "/coffer.v1.Sessions/Renew",
     "/coffer.v1.Sessions/Revoke",
     "/coffer.v1.TaskRelay/Offer",
-    "/coffer.v1.Swarm/Init",
-    "/coffer.v1.Swarm/Inspect",
-    "/coffer.v1.Swarm/Join",
-    "/coffer.v1.Swarm/Leave",
-    "/coffer.v1.Swarm/RotateToken",
-    "/coffer.v1.Swarm/Status",
-    "/coffer.v1.Swarm/Time",
-    "/coffer.v1.Swarm/Update",
-    "/coffer.v1.Swarm/UnlockKey",
-    "/coffer.v1.Swarm/ActivateUnlockKey",
-    "/coffer.v1.Swarm/Unlock",
-    "/coffer.v1.Swarm/AwaitLock",
-    "/coffer.v1.Swarm/ApiPort",
-    "/coffer.v1.Swarm/JoinTokens",
-    "/coffer.v1.Swarm/RotateKeys",
-    "/coffer.v1.Swarm/KeyStatus",
-    "/coffer.v1.Swarm/WatchKeys",
+    "/coffer.v1.Cluster/Init",
+    "/coffer.v1.Cluster/Inspect",
+    "/coffer.v1.Cluster/Join",
+    "/coffer.v1.Cluster/Leave",
+    "/coffer.v1.Cluster/RotateToken",
+    "/coffer.v1.Cluster/Status",
+    "/coffer.v1.Cluster/Time",
+    "/coffer.v1.Cluster/Update",
+    "/coffer.v1.Cluster/UnlockKey",
+    "/coffer.v1.Cluster/ActivateUnlockKey",
+    "/coffer.v1.Cluster/Unlock",
+    "/coffer.v1.Cluster/AwaitLock",
+    "/coffer.v1.Cluster/ApiPort",
+    "/coffer.v1.Cluster/JoinTokens",
+    "/coffer.v1.Cluster/RotateKeys",
+    "/coffer.v1.Cluster/KeyStatus",
+    "/coffer.v1.Cluster/WatchKeys",
     "/coffer.v1.Tokens/Create",
     "/coffer.v1.Tokens/List",
     "/coffer.v1.Tokens/Revoke",
-    "/coffer.v1.Certificates/Log",
-    "/coffer.v1.Certificates/VerifyLog",
-    "/coffer.v1.Certificates/Crl",
-    "/coffer.v1.Certificates/Timeline",
+    "/coffer.v1.NodeCerts/Log",
+    "/coffer.v1.NodeCerts/VerifyLog",
+    "/coffer.v1.NodeCerts/Crl",
+    "/coffer.v1.NodeCerts/Timeline",
     "/coffer.v1.Nodes/List",
     "/coffer.v1.Nodes/Inspect",
     "/coffer.v1.Nodes/Update",
@@ -219,9 +219,9 @@ pub const CALL_PATHS: &[&str] = &[
 pub const USER_SERVICES: &[&str] = &[
     "coffer.v1.Access",
     "coffer.v1.Sessions",
-    "coffer.v1.Swarm",
+    "coffer.v1.Cluster",
     "coffer.v1.Tokens",
-    "coffer.v1.Certificates",
+    "coffer.v1.NodeCerts",
     "coffer.v1.Nodes",
     "coffer.v1.Secrets",
     "coffer.v1.Configs",
@@ -255,9 +255,9 @@ pub fn route<T>(handler: Arc<T>, call: Call) -> Option<ResponseFuture>
 where
     T: v1::access_server::Access
         + v1::sessions_server::Sessions
-        + v1::swarm_server::Swarm
+        + v1::cluster_server::Cluster
         + v1::tokens_server::Tokens
-        + v1::certificates_server::Certificates
+        + v1::node_certs_server::NodeCerts
         + v1::nodes_server::Nodes
         + v1::secrets_server::Secrets
         + v1::configs_server::Configs
@@ -288,9 +288,9 @@ where
     Some(match call.path().split('/').nth(1)? {
         "coffer.v1.Access" => v1::access_server::AccessRoutes::route(handler, call),
         "coffer.v1.Sessions" => v1::sessions_server::SessionsRoutes::route(handler, call),
-        "coffer.v1.Swarm" => v1::swarm_server::SwarmRoutes::route(handler, call),
+        "coffer.v1.Cluster" => v1::cluster_server::ClusterRoutes::route(handler, call),
         "coffer.v1.Tokens" => v1::tokens_server::TokensRoutes::route(handler, call),
-        "coffer.v1.Certificates" => v1::certificates_server::CertificatesRoutes::route(handler, call),
+        "coffer.v1.NodeCerts" => v1::node_certs_server::NodeCertsRoutes::route(handler, call),
         "coffer.v1.Nodes" => v1::nodes_server::NodesRoutes::route(handler, call),
         "coffer.v1.Secrets" => v1::secrets_server::SecretsRoutes::route(handler, call),
         "coffer.v1.Configs" => v1::configs_server::ConfigsRoutes::route(handler, call),

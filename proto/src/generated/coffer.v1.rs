@@ -1359,7 +1359,7 @@ pub struct InitRequest {
     #[prost(bool, tag = "5")]
     pub volumes: bool,
     #[prost(message, optional, tag = "4")]
-    pub settings: ::core::option::Option<SwarmSettings>,
+    pub settings: ::core::option::Option<ClusterSettings>,
     /// Succeeds without a change if the node is already a manager, and has the requested settings.
     #[prost(bool, tag = "6")]
     pub if_missing: bool,
@@ -1369,7 +1369,7 @@ pub struct InitRequest {
 }
 /// In a request, absent fields are left unchanged. In a response, all fields are set.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SwarmSettings {
+pub struct ClusterSettings {
     /// The number of tasks retained for each service slot.
     #[prost(int64, optional, tag = "1")]
     pub task_history_limit: ::core::option::Option<i64>,
@@ -1382,7 +1382,7 @@ pub struct SwarmSettings {
     /// stores the counter. `Roots.Rotate` performs the rotation.
     #[prost(uint64, optional, tag = "4")]
     pub force_rotate: ::core::option::Option<u64>,
-    /// Only in requests. `Swarm.ApiPort` returns these settings.
+    /// Only in requests. `Cluster.ApiPort` returns these settings.
     #[prost(message, optional, tag = "5")]
     pub api: ::core::option::Option<ApiPortChange>,
     /// The time for which a removed secret can be undeleted.
@@ -1474,17 +1474,17 @@ pub struct ApiListener {
     pub consul_url: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct UpdateSwarmRequest {
+pub struct UpdateClusterRequest {
     #[prost(bool, optional, tag = "1")]
     pub autolock: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "2")]
-    pub settings: ::core::option::Option<SwarmSettings>,
+    pub settings: ::core::option::Option<ClusterSettings>,
     /// Checks whether the call would succeed, without changing anything.
     #[prost(bool, tag = "40")]
     pub dry_run: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateSwarmResponse {
+pub struct UpdateClusterResponse {
     /// The new unlock key, if this call requested autolock while it was off.
     #[prost(message, optional, tag = "140")]
     pub pending_key: ::core::option::Option<PendingUnlockKey>,
@@ -1643,9 +1643,9 @@ pub struct ProbedManager {
     pub has_unknown_key: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InspectSwarmRequest {}
+pub struct InspectClusterRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct InspectSwarmResponse {
+pub struct InspectClusterResponse {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -1666,7 +1666,7 @@ pub struct InspectSwarmResponse {
     #[prost(uint64, tag = "8")]
     pub version_index: u64,
     #[prost(message, optional, tag = "9")]
-    pub settings: ::core::option::Option<SwarmSettings>,
+    pub settings: ::core::option::Option<ClusterSettings>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
@@ -1801,7 +1801,7 @@ pub struct StatusResponse {
     #[prost(message, repeated, tag = "27")]
     pub controllers: ::prost::alloc::vec::Vec<ControllerState>,
     #[prost(message, optional, tag = "28")]
-    pub settings: ::core::option::Option<SwarmSettings>,
+    pub settings: ::core::option::Option<ClusterSettings>,
     /// Set on a worker, which leaves most other fields empty.
     #[prost(message, optional, tag = "40")]
     pub worker: ::core::option::Option<WorkerState>,
@@ -4025,13 +4025,13 @@ impl LogStream {
         }
     }
 }
-pub mod swarm_client {
+pub mod cluster_client {
     use tonic::codegen::http::uri::PathAndQuery;
     use crate::Reply;
     use crate::client::{self, Transport};
     #[derive(Debug, Clone)]
-    pub struct SwarmClient<T>(tonic::client::Grpc<T>);
-    impl<T: Transport> SwarmClient<T> {
+    pub struct ClusterClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> ClusterClient<T> {
         pub fn new(transport: T) -> Self {
             Self(tonic::client::Grpc::new(transport))
         }
@@ -4050,15 +4050,15 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::InitRequest>,
         ) -> Reply<super::InitResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Init");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Init");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns information about the cluster and this node.
         pub async fn inspect(
             &mut self,
-            request: impl tonic::IntoRequest<super::InspectSwarmRequest>,
-        ) -> Reply<super::InspectSwarmResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Inspect");
+            request: impl tonic::IntoRequest<super::InspectClusterRequest>,
+        ) -> Reply<super::InspectClusterResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Inspect");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Joins this node to a cluster. Returns once it has joined, or after 20 s, in which case the join
@@ -4067,7 +4067,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> Reply<super::JoinResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Join");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Join");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Leaves the cluster and discards this node's cluster state.
@@ -4075,7 +4075,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
         ) -> Reply<super::LeaveResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Leave");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Leave");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Rotates one of the default join tokens.
@@ -4083,7 +4083,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RotateTokenRequest>,
         ) -> Reply<super::JoinTokensResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/RotateToken");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/RotateToken");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns the cluster's status as this node sees it. Works even without a quorum.
@@ -4091,7 +4091,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> Reply<super::StatusResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Status");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Status");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns the cluster's time, after setting it back or ending a hold if that is requested.
@@ -4099,15 +4099,15 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TimeRequest>,
         ) -> Reply<super::TimeResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Time");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Time");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Changes cluster-wide settings.
         pub async fn update(
             &mut self,
-            request: impl tonic::IntoRequest<super::UpdateSwarmRequest>,
-        ) -> Reply<super::UpdateSwarmResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Update");
+            request: impl tonic::IntoRequest<super::UpdateClusterRequest>,
+        ) -> Reply<super::UpdateClusterResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Update");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns the active and the pending unlock key. If `rotate` is set, first generates a new
@@ -4116,7 +4116,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockKeyRequest>,
         ) -> Reply<super::UnlockKeyResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/UnlockKey");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/UnlockKey");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Activates a pending unlock key. Call it only after the key has been shown or stored.
@@ -4124,7 +4124,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ActivateUnlockKeyRequest>,
         ) -> Reply<super::ActivateUnlockKeyResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/ActivateUnlockKey");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/ActivateUnlockKey");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Unlocks this manager's disk. Returns as soon as it is unlocked, without waiting for other
@@ -4133,7 +4133,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockRequest>,
         ) -> Reply<super::UnlockResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Unlock");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/Unlock");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Waits until the managers' disks are locked with the active unlock key or, if autolock is off,
@@ -4142,7 +4142,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitLockRequest>,
         ) -> Reply<super::AwaitLockResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/AwaitLock");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/AwaitLock");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns the API port's settings and where each manager listens. First waits a few seconds for
@@ -4151,7 +4151,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ApiPortRequest>,
         ) -> Reply<super::ApiPortResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/ApiPort");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/ApiPort");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns the two default join tokens.
@@ -4159,7 +4159,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinTokensRequest>,
         ) -> Reply<super::JoinTokensResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/JoinTokens");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/JoinTokens");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Generates a new data key and re-encrypts every value with it. Returns immediately while the
@@ -4169,7 +4169,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RotateKeysRequest>,
         ) -> Reply<super::RotateKeysResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/RotateKeys");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/RotateKeys");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns the progress of the data key rotation.
@@ -4177,7 +4177,7 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::KeyStatusRequest>,
         ) -> Reply<super::KeyStatusResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/KeyStatus");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/KeyStatus");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Sends the data key status immediately, and again after each change. The responses do not
@@ -4186,17 +4186,17 @@ pub mod swarm_client {
             &mut self,
             request: impl tonic::IntoRequest<super::KeyStatusRequest>,
         ) -> Reply<tonic::Streaming<super::KeyStatusResponse>> {
-            let path = PathAndQuery::from_static("/coffer.v1.Swarm/WatchKeys");
+            let path = PathAndQuery::from_static("/coffer.v1.Cluster/WatchKeys");
             client::server_streaming(&mut self.0, path, request.into_request()).await
         }
     }
 }
-pub mod swarm_server {
+pub mod cluster_server {
     use std::sync::Arc;
     use crate::Reply;
     use crate::server::{self, Call, ResponseFuture, Routes, Server};
-    pub const SERVICE_NAME: &str = "coffer.v1.Swarm";
-    pub trait Swarm: Send + Sync + 'static {
+    pub const SERVICE_NAME: &str = "coffer.v1.Cluster";
+    pub trait Cluster: Send + Sync + 'static {
         /// Makes this node the first manager of a new cluster.
         fn init(
             &self,
@@ -4205,8 +4205,8 @@ pub mod swarm_server {
         /// Returns information about the cluster and this node.
         fn inspect(
             &self,
-            request: tonic::Request<super::InspectSwarmRequest>,
-        ) -> impl Future<Output = Reply<super::InspectSwarmResponse>> + Send;
+            request: tonic::Request<super::InspectClusterRequest>,
+        ) -> impl Future<Output = Reply<super::InspectClusterResponse>> + Send;
         /// Joins this node to a cluster. Returns once it has joined, or after 20 s, in which case the join
         /// continues in the background.
         fn join(
@@ -4236,8 +4236,8 @@ pub mod swarm_server {
         /// Changes cluster-wide settings.
         fn update(
             &self,
-            request: tonic::Request<super::UpdateSwarmRequest>,
-        ) -> impl Future<Output = Reply<super::UpdateSwarmResponse>> + Send;
+            request: tonic::Request<super::UpdateClusterRequest>,
+        ) -> impl Future<Output = Reply<super::UpdateClusterResponse>> + Send;
         /// Returns the active and the pending unlock key. If `rotate` is set, first generates a new
         /// pending key.
         fn unlock_key(
@@ -4296,95 +4296,95 @@ pub mod swarm_server {
             request: tonic::Request<super::KeyStatusRequest>,
         ) -> impl Future<Output = Reply<Self::WatchKeysStream>> + Send;
     }
-    pub type SwarmServer<T> = Server<T, SwarmRoutes>;
-    pub struct SwarmRoutes;
-    impl<T: Swarm> Routes<T> for SwarmRoutes {
+    pub type ClusterServer<T> = Server<T, ClusterRoutes>;
+    pub struct ClusterRoutes;
+    impl<T: Cluster> Routes<T> for ClusterRoutes {
         const NAME: &'static str = SERVICE_NAME;
         fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
             match call.path() {
-                "/coffer.v1.Swarm/Init" => {
+                "/coffer.v1.Cluster/Init" => {
                     call.unary(|request| async move {
                         server::erase_message(T::init(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/Inspect" => {
+                "/coffer.v1.Cluster/Inspect" => {
                     call.unary(|request| async move {
                         server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/Join" => {
+                "/coffer.v1.Cluster/Join" => {
                     call.unary(|request| async move {
                         server::erase_message(T::join(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/Leave" => {
+                "/coffer.v1.Cluster/Leave" => {
                     call.unary(|request| async move {
                         server::erase_message(T::leave(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/RotateToken" => {
+                "/coffer.v1.Cluster/RotateToken" => {
                     call.unary(|request| async move {
                         server::erase_message(T::rotate_token(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/Status" => {
+                "/coffer.v1.Cluster/Status" => {
                     call.unary(|request| async move {
                         server::erase_message(T::status(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/Time" => {
+                "/coffer.v1.Cluster/Time" => {
                     call.unary(|request| async move {
                         server::erase_message(T::time(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/Update" => {
+                "/coffer.v1.Cluster/Update" => {
                     call.unary(|request| async move {
                         server::erase_message(T::update(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/UnlockKey" => {
+                "/coffer.v1.Cluster/UnlockKey" => {
                     call.unary(|request| async move {
                         server::erase_message(T::unlock_key(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/ActivateUnlockKey" => {
+                "/coffer.v1.Cluster/ActivateUnlockKey" => {
                     call.unary(|request| async move {
                         server::erase_message(
                             T::activate_unlock_key(&handler, request).await,
                         )
                     })
                 }
-                "/coffer.v1.Swarm/Unlock" => {
+                "/coffer.v1.Cluster/Unlock" => {
                     call.unary(|request| async move {
                         server::erase_message(T::unlock(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/AwaitLock" => {
+                "/coffer.v1.Cluster/AwaitLock" => {
                     call.unary(|request| async move {
                         server::erase_message(T::await_lock(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/ApiPort" => {
+                "/coffer.v1.Cluster/ApiPort" => {
                     call.unary(|request| async move {
                         server::erase_message(T::api_port(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/JoinTokens" => {
+                "/coffer.v1.Cluster/JoinTokens" => {
                     call.unary(|request| async move {
                         server::erase_message(T::join_tokens(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/RotateKeys" => {
+                "/coffer.v1.Cluster/RotateKeys" => {
                     call.unary(|request| async move {
                         server::erase_message(T::rotate_keys(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/KeyStatus" => {
+                "/coffer.v1.Cluster/KeyStatus" => {
                     call.unary(|request| async move {
                         server::erase_message(T::key_status(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Swarm/WatchKeys" => {
+                "/coffer.v1.Cluster/WatchKeys" => {
                     call.server_streaming(|request| async move {
                         server::erase_stream(T::watch_keys(&handler, request).await)
                     })
@@ -4488,14 +4488,14 @@ pub mod tokens_server {
         }
     }
 }
-pub mod certificates_client {
+pub mod node_certs_client {
     use tonic::codegen::http::uri::PathAndQuery;
     use crate::Reply;
     use crate::client::{self, Transport};
     /// The certificates that the root CA has issued and revoked.
     #[derive(Debug, Clone)]
-    pub struct CertificatesClient<T>(tonic::client::Grpc<T>);
-    impl<T: Transport> CertificatesClient<T> {
+    pub struct NodeCertsClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> NodeCertsClient<T> {
         pub fn new(transport: T) -> Self {
             Self(tonic::client::Grpc::new(transport))
         }
@@ -4514,7 +4514,7 @@ pub mod certificates_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CertificateLogRequest>,
         ) -> Reply<super::CertificateLogResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Certificates/Log");
+            let path = PathAndQuery::from_static("/coffer.v1.NodeCerts/Log");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Verifies the hash chain over all certificate records that this manager has, including older
@@ -4523,7 +4523,7 @@ pub mod certificates_client {
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyCertificateLogRequest>,
         ) -> Reply<super::VerifyCertificateLogResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Certificates/VerifyLog");
+            let path = PathAndQuery::from_static("/coffer.v1.NodeCerts/VerifyLog");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns a freshly signed certificate revocation list.
@@ -4531,7 +4531,7 @@ pub mod certificates_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CrlRequest>,
         ) -> Reply<super::CrlResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Certificates/Crl");
+            let path = PathAndQuery::from_static("/coffer.v1.NodeCerts/Crl");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Returns one page of the certificates of every kind that the caller may see, ordered by expiry.
@@ -4539,18 +4539,18 @@ pub mod certificates_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TimelineRequest>,
         ) -> Reply<super::TimelineResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Certificates/Timeline");
+            let path = PathAndQuery::from_static("/coffer.v1.NodeCerts/Timeline");
             client::unary(&mut self.0, path, request.into_request()).await
         }
     }
 }
-pub mod certificates_server {
+pub mod node_certs_server {
     use std::sync::Arc;
     use crate::Reply;
     use crate::server::{self, Call, ResponseFuture, Routes, Server};
-    pub const SERVICE_NAME: &str = "coffer.v1.Certificates";
+    pub const SERVICE_NAME: &str = "coffer.v1.NodeCerts";
     /// The certificates that the root CA has issued and revoked.
-    pub trait Certificates: Send + Sync + 'static {
+    pub trait NodeCerts: Send + Sync + 'static {
         /// Returns one page of the issuance log, newest last.
         fn log(
             &self,
@@ -4573,28 +4573,28 @@ pub mod certificates_server {
             request: tonic::Request<super::TimelineRequest>,
         ) -> impl Future<Output = Reply<super::TimelineResponse>> + Send;
     }
-    pub type CertificatesServer<T> = Server<T, CertificatesRoutes>;
-    pub struct CertificatesRoutes;
-    impl<T: Certificates> Routes<T> for CertificatesRoutes {
+    pub type NodeCertsServer<T> = Server<T, NodeCertsRoutes>;
+    pub struct NodeCertsRoutes;
+    impl<T: NodeCerts> Routes<T> for NodeCertsRoutes {
         const NAME: &'static str = SERVICE_NAME;
         fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
             match call.path() {
-                "/coffer.v1.Certificates/Log" => {
+                "/coffer.v1.NodeCerts/Log" => {
                     call.unary(|request| async move {
                         server::erase_message(T::log(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Certificates/VerifyLog" => {
+                "/coffer.v1.NodeCerts/VerifyLog" => {
                     call.unary(|request| async move {
                         server::erase_message(T::verify_log(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Certificates/Crl" => {
+                "/coffer.v1.NodeCerts/Crl" => {
                     call.unary(|request| async move {
                         server::erase_message(T::crl(&handler, request).await)
                     })
                 }
-                "/coffer.v1.Certificates/Timeline" => {
+                "/coffer.v1.NodeCerts/Timeline" => {
                     call.unary(|request| async move {
                         server::erase_message(T::timeline(&handler, request).await)
                     })

@@ -52,15 +52,15 @@ impl<T: Sessions> coffer_proto::v1::sessions_server::Sessions for WithDefaults<T
     fn renew(&self, request: Request<coffer_proto::v1::RenewSessionRequest>) -> impl Future<Output = Reply<coffer_proto::v1::BearerSession>> + Send { self.0.renew(request) }
     fn revoke(&self, request: Request<coffer_proto::v1::RevokeSessionRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { self.0.revoke(request) }
 }
-pub(crate) trait Swarm: Send + Sync + 'static {
+pub(crate) trait Cluster: Send + Sync + 'static {
     fn init(&self, request: Request<coffer_proto::v1::InitRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InitResponse>> + Send { not_faked(request) }
-    fn inspect(&self, request: Request<coffer_proto::v1::InspectSwarmRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InspectSwarmResponse>> + Send { not_faked(request) }
+    fn inspect(&self, request: Request<coffer_proto::v1::InspectClusterRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InspectClusterResponse>> + Send { not_faked(request) }
     fn join(&self, request: Request<coffer_proto::v1::JoinRequest>) -> impl Future<Output = Reply<coffer_proto::v1::JoinResponse>> + Send { not_faked(request) }
     fn leave(&self, request: Request<coffer_proto::v1::LeaveRequest>) -> impl Future<Output = Reply<coffer_proto::v1::LeaveResponse>> + Send { not_faked(request) }
     fn rotate_token(&self, request: Request<coffer_proto::v1::RotateTokenRequest>) -> impl Future<Output = Reply<coffer_proto::v1::JoinTokensResponse>> + Send { not_faked(request) }
     fn status(&self, request: Request<coffer_proto::v1::StatusRequest>) -> impl Future<Output = Reply<coffer_proto::v1::StatusResponse>> + Send { not_faked(request) }
     fn time(&self, request: Request<coffer_proto::v1::TimeRequest>) -> impl Future<Output = Reply<coffer_proto::v1::TimeResponse>> + Send { not_faked(request) }
-    fn update(&self, request: Request<coffer_proto::v1::UpdateSwarmRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UpdateSwarmResponse>> + Send { not_faked(request) }
+    fn update(&self, request: Request<coffer_proto::v1::UpdateClusterRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UpdateClusterResponse>> + Send { not_faked(request) }
     fn unlock_key(&self, request: Request<coffer_proto::v1::UnlockKeyRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UnlockKeyResponse>> + Send { not_faked(request) }
     fn activate_unlock_key(&self, request: Request<coffer_proto::v1::ActivateUnlockKeyRequest>) -> impl Future<Output = Reply<coffer_proto::v1::ActivateUnlockKeyResponse>> + Send { not_faked(request) }
     fn unlock(&self, request: Request<coffer_proto::v1::UnlockRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UnlockResponse>> + Send { not_faked(request) }
@@ -71,15 +71,15 @@ pub(crate) trait Swarm: Send + Sync + 'static {
     fn key_status(&self, request: Request<coffer_proto::v1::KeyStatusRequest>) -> impl Future<Output = Reply<coffer_proto::v1::KeyStatusResponse>> + Send { not_faked(request) }
     fn watch_keys(&self, request: Request<coffer_proto::v1::KeyStatusRequest>) -> impl Future<Output = Reply<BoxStream<coffer_proto::v1::KeyStatusResponse>>> + Send { not_faked(request) }
 }
-impl<T: Swarm> coffer_proto::v1::swarm_server::Swarm for WithDefaults<T> {
+impl<T: Cluster> coffer_proto::v1::cluster_server::Cluster for WithDefaults<T> {
     fn init(&self, request: Request<coffer_proto::v1::InitRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InitResponse>> + Send { self.0.init(request) }
-    fn inspect(&self, request: Request<coffer_proto::v1::InspectSwarmRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InspectSwarmResponse>> + Send { self.0.inspect(request) }
+    fn inspect(&self, request: Request<coffer_proto::v1::InspectClusterRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InspectClusterResponse>> + Send { self.0.inspect(request) }
     fn join(&self, request: Request<coffer_proto::v1::JoinRequest>) -> impl Future<Output = Reply<coffer_proto::v1::JoinResponse>> + Send { self.0.join(request) }
     fn leave(&self, request: Request<coffer_proto::v1::LeaveRequest>) -> impl Future<Output = Reply<coffer_proto::v1::LeaveResponse>> + Send { self.0.leave(request) }
     fn rotate_token(&self, request: Request<coffer_proto::v1::RotateTokenRequest>) -> impl Future<Output = Reply<coffer_proto::v1::JoinTokensResponse>> + Send { self.0.rotate_token(request) }
     fn status(&self, request: Request<coffer_proto::v1::StatusRequest>) -> impl Future<Output = Reply<coffer_proto::v1::StatusResponse>> + Send { self.0.status(request) }
     fn time(&self, request: Request<coffer_proto::v1::TimeRequest>) -> impl Future<Output = Reply<coffer_proto::v1::TimeResponse>> + Send { self.0.time(request) }
-    fn update(&self, request: Request<coffer_proto::v1::UpdateSwarmRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UpdateSwarmResponse>> + Send { self.0.update(request) }
+    fn update(&self, request: Request<coffer_proto::v1::UpdateClusterRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UpdateClusterResponse>> + Send { self.0.update(request) }
     fn unlock_key(&self, request: Request<coffer_proto::v1::UnlockKeyRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UnlockKeyResponse>> + Send { self.0.unlock_key(request) }
     fn activate_unlock_key(&self, request: Request<coffer_proto::v1::ActivateUnlockKeyRequest>) -> impl Future<Output = Reply<coffer_proto::v1::ActivateUnlockKeyResponse>> + Send { self.0.activate_unlock_key(request) }
     fn unlock(&self, request: Request<coffer_proto::v1::UnlockRequest>) -> impl Future<Output = Reply<coffer_proto::v1::UnlockResponse>> + Send { self.0.unlock(request) }
@@ -101,13 +101,13 @@ impl<T: Tokens> coffer_proto::v1::tokens_server::Tokens for WithDefaults<T> {
     fn list(&self, request: Request<coffer_proto::v1::ListTokensRequest>) -> impl Future<Output = Reply<coffer_proto::v1::ListTokensResponse>> + Send { self.0.list(request) }
     fn revoke(&self, request: Request<coffer_proto::v1::RevokeTokenRequest>) -> impl Future<Output = Reply<coffer_proto::v1::ChangeResponse>> + Send { self.0.revoke(request) }
 }
-pub(crate) trait Certificates: Send + Sync + 'static {
+pub(crate) trait NodeCerts: Send + Sync + 'static {
     fn log(&self, request: Request<coffer_proto::v1::CertificateLogRequest>) -> impl Future<Output = Reply<coffer_proto::v1::CertificateLogResponse>> + Send { not_faked(request) }
     fn verify_log(&self, request: Request<coffer_proto::v1::VerifyCertificateLogRequest>) -> impl Future<Output = Reply<coffer_proto::v1::VerifyCertificateLogResponse>> + Send { not_faked(request) }
     fn crl(&self, request: Request<coffer_proto::v1::CrlRequest>) -> impl Future<Output = Reply<coffer_proto::v1::CrlResponse>> + Send { not_faked(request) }
     fn timeline(&self, request: Request<coffer_proto::v1::TimelineRequest>) -> impl Future<Output = Reply<coffer_proto::v1::TimelineResponse>> + Send { not_faked(request) }
 }
-impl<T: Certificates> coffer_proto::v1::certificates_server::Certificates for WithDefaults<T> {
+impl<T: NodeCerts> coffer_proto::v1::node_certs_server::NodeCerts for WithDefaults<T> {
     fn log(&self, request: Request<coffer_proto::v1::CertificateLogRequest>) -> impl Future<Output = Reply<coffer_proto::v1::CertificateLogResponse>> + Send { self.0.log(request) }
     fn verify_log(&self, request: Request<coffer_proto::v1::VerifyCertificateLogRequest>) -> impl Future<Output = Reply<coffer_proto::v1::VerifyCertificateLogResponse>> + Send { self.0.verify_log(request) }
     fn crl(&self, request: Request<coffer_proto::v1::CrlRequest>) -> impl Future<Output = Reply<coffer_proto::v1::CrlResponse>> + Send { self.0.crl(request) }

@@ -137,8 +137,8 @@ async fn bind_all(daemon: &Daemon) -> Result<()> {
     let binding = Some(v1::Binding { subject, role, names, until: 0 });
     access.revoke(RevokeRequest { binding }).await?;
 
-    let mut swarm = v1::swarm_client::SwarmClient::new(daemon.connect().await?);
-    let node = swarm.inspect(v1::InspectSwarmRequest {}).await?.into_inner().node_id;
+    let mut swarm = v1::cluster_client::ClusterClient::new(daemon.connect().await?);
+    let node = swarm.inspect(v1::InspectClusterRequest {}).await?.into_inner().node_id;
     let mut tasks = JoinSet::new();
     for identity in 0..IDENTITIES {
         tasks.spawn(bind(access.clone(), identity, format!("{node}:{}", FIRST_UID + identity)));

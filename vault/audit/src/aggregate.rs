@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn join_token_read_is_recorded_during_a_flood() {
         let mut aggregator = Aggregator::default();
-        let call = coffer_core::access::Call::SwarmJoinTokens.number();
+        let call = coffer_core::access::Call::ClusterJoinTokens.number();
         for call in (200..300).chain([call]) {
             aggregator.admit(0, Some(LimitKey::User(1000)), record(call));
         }

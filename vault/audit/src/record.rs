@@ -147,8 +147,10 @@ impl Record {
         }
 
         let call = Call::from_number(self.actor.call);
-        let returns_keys =
-            matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
+        let returns_keys = matches!(
+            call,
+            Some(Call::BackupSave | Call::ClusterJoinTokens | Call::ClusterUnlockKey)
+        );
         let is_read = || {
             matches!(call, Some(Call::SecretsRead | Call::KvGet | Call::AccessLogout))
                 || call.map(Call::rule) == Some(CallRule::Login)

@@ -7,7 +7,7 @@ use axum::routing::get;
 use coffer_core::time::Timestamp;
 use coffer_core::words::quoted;
 use coffer_proto::v1;
-use coffer_proto::v1::certificates_client::CertificatesClient;
+use coffer_proto::v1::node_certs_client::NodeCertsClient;
 use serde::Deserialize;
 
 use crate::cluster::{Cluster, call};
@@ -125,7 +125,7 @@ async fn timeline(
     Query(selection): Query<Selection>,
 ) -> Result<Page, ConsoleError> {
     let request = v1::TimelineRequest { show: selection.show.clone(), offset: selection.offset };
-    let timeline = call!(cluster, CertificatesClient::timeline(request)).await?;
+    let timeline = call!(cluster, NodeCertsClient::timeline(request)).await?;
     let rows =
         timeline.entries.iter().map(|entry| CertificateRow::new(entry, cluster.now())).collect();
     let page = TimelinePage { selection, timeline, rows };

@@ -27,8 +27,8 @@ use coffer_manager::client::certificate::ANY_MANAGER;
 use coffer_os::entropy;
 use coffer_pki::Credentials;
 use coffer_pki::csr::KeyAndCsr;
-use coffer_proto::v1::swarm_client::SwarmClient;
-use coffer_proto::v1::{InspectSwarmRequest, JoinTokensRequest};
+use coffer_proto::v1::cluster_client::ClusterClient;
+use coffer_proto::v1::{InspectClusterRequest, JoinTokensRequest};
 use coffer_storage::disk_key::DiskKey;
 use coffer_storage::node::Membership;
 use coffer_tls::{Tls, dial_once, dial_with_chain, joining_client_config};
@@ -81,9 +81,9 @@ impl Fleet {
 
     /// Adds workers until there are `count`, and waits until each has opened a session.
     pub async fn grow_to(&mut self, manager: &Daemon, count: usize) -> Result<(), Failure> {
-        let mut swarm = SwarmClient::new(manager.connect().await?);
+        let mut swarm = ClusterClient::new(manager.connect().await?);
         let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
-        let roots = swarm.inspect(InspectSwarmRequest {}).await?.into_inner().root_certificate;
+        let roots = swarm.inspect(InspectClusterRequest {}).await?.into_inner().root_certificate;
         let runtime = self.runtime.as_ref().ok_or("the fleet has stopped")?;
 
         for number in self.nodes.len()..count {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use coffer_proto::v1::swarm_client::SwarmClient;
+use coffer_proto::v1::cluster_client::ClusterClient;
 use coffer_proto::v1::{InitRequest, JoinRequest, JoinTokensRequest};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, Uid, kill_process};
@@ -147,7 +147,7 @@ impl Daemon {
                 daemon.join(leader, true).await?;
             } else {
                 let init = InitRequest { advertise_addr: daemon.addr(), ..Default::default() };
-                let mut swarm = SwarmClient::new(daemon.connect().await?);
+                let mut swarm = ClusterClient::new(daemon.connect().await?);
                 swarm.init(init).await.map_err(io::Error::other)?;
             }
             managers.push(daemon);
@@ -169,12 +169,12 @@ impl Daemon {
 
     /// Joins a manager's cluster, and returns this node's ID.
     pub async fn join(&self, manager: &Self, as_manager: bool) -> io::Result<String> {
-        let mut cluster = SwarmClient::new(manager.connect().await?);
+        let mut cluster = ClusterClient::new(manager.connect().await?);
         let tokens = cluster.join_tokens(JoinTokensRequest {}).await;
         let tokens = tokens.map_err(io::Error::other)?.into_inner();
         let token = if as_manager { tokens.manager } else { tokens.worker };
         let join = JoinRequest { remote: manager.addr(), token, ..JoinRequest::default() };
-        let mut swarm = SwarmClient::new(self.connect().await?);
+        let mut swarm = ClusterClient::new(self.connect().await?);
         let joined = swarm.join(join).await.map_err(io::Error::other)?.into_inner();
         joined.done.then_some(joined.node_id).ok_or_else(|| io::Error::other("the join timed out"))
     }

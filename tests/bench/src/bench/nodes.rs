@@ -11,8 +11,8 @@ use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::pem::pem_to_der;
 use coffer_proto::swarmkit;
 use coffer_proto::swarmkit::node_ca_client::NodeCaClient;
-use coffer_proto::v1::swarm_client::SwarmClient;
-use coffer_proto::v1::{InspectSwarmRequest, JoinTokensRequest};
+use coffer_proto::v1::cluster_client::ClusterClient;
+use coffer_proto::v1::{InspectClusterRequest, JoinTokensRequest};
 use ring::rand::SystemRandom;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -88,9 +88,9 @@ pub struct JoinedNodes {
 
 /// Joins `count` workers one at a time, spread across all managers.
 pub async fn join(managers: &[Daemon], count: usize) -> Result<JoinedNodes, Failure> {
-    let mut swarm = SwarmClient::new(managers[0].connect().await?);
+    let mut swarm = ClusterClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
-    let cluster = swarm.inspect(InspectSwarmRequest {}).await?.into_inner();
+    let cluster = swarm.inspect(InspectClusterRequest {}).await?.into_inner();
     let root = first_certificate(&cluster.root_certificate)?;
     let anonymous = Client::new(root.clone(), None)?;
     let mut nodes = Vec::new();

@@ -275,7 +275,7 @@ fn responses_hide_what_the_caller_may_not_see() {
     .unwrap();
     assert_eq!(inspected.value.unwrap().versions[0].size, 0);
     let status: v1::StatusResponse =
-        call_typed(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
+        call_typed(&wire, "Cluster/Status", v1::StatusRequest {}).unwrap();
     assert_eq!((status.secrets, status.services, status.memory_used), (1, 1, 1 << 20));
 }
 
@@ -371,11 +371,11 @@ fn service_wait_uses_one_stream_that_revocation_closes() {
     dev.coffer("service create --update-monitor 1s --name shop-web -- sleep 1000").assert_ok();
     let wire = dev.wire(&node);
     let status: v1::StatusResponse =
-        call_typed(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
+        call_typed(&wire, "Cluster/Status", v1::StatusRequest {}).unwrap();
     assert_eq!(status.services, 1);
     let calls = wait_for("the last call appears in the audit log", || {
         let calls = as_root(&node, "audit tail --format {{.Identity}}:{{.Call}}");
-        calls.contains("dev:/coffer.v1.Swarm/Status").then_some(calls)
+        calls.contains("dev:/coffer.v1.Cluster/Status").then_some(calls)
     });
     assert!(calls.matches("dev:/coffer.v1.Services/").count() <= 3, "{calls}");
     assert!(!calls.contains("Services/Tasks"), "{calls}");

@@ -53,7 +53,7 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let key = write_file(&new, "key.txt", IDENTITY.as_bytes());
     let daemon = new.start();
     run_with_closed_stdout(&new, &["backup", "restore", "-i", &key, &backup]);
-    Wire::of(&new).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disk settles");
+    Wire::of(&new).call("/coffer.v1.Cluster/AwaitLock", Vec::new()).expect("the disk settles");
     daemon.kill();
     let _daemon = new.start();
     new.coffer(&["secret", "ls"]).assert_ok();

@@ -98,7 +98,7 @@ fn tokens_and_keys_do_not_leak() {
     });
     markers.push(Marker::from_bytes(KeyFiles::read(&node).keyring.newest().bytes));
     let audit = node.coffer(&["audit", "tail", "--format", "json"]).assert_ok();
-    assert!(audit.contains("Swarm/JoinTokens"), "the audit log should not be empty");
+    assert!(audit.contains("Cluster/JoinTokens"), "the audit log should not be empty");
     assert!(markers.iter().all(|marker| !marker.is_in(audit.as_bytes())));
     assert_no_leaks(&node, &markers, "after tokens were shown and the data key rotated");
     // The disk key is stored unencrypted in exactly one file.

@@ -75,7 +75,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     try_unlock(&node, &key).assert_refused("cluster is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     let attempts =
-        audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
+        audit.lines().filter(|line| line.contains("Cluster/Unlock") && !line.contains("Key"));
     // Expect three wrong keys, the correct key, and at least one attempt by another user.
     assert!(attempts.count() >= 5, "attempts made while locked should be audited too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");

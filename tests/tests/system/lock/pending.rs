@@ -22,7 +22,7 @@ fn is_pending(node: &Node) -> bool {
 /// Returns the version of the unlock key that protects a node's disk, once the managers have
 /// applied all committed changes.
 fn settled_version(node: &Node) -> Option<u32> {
-    Wire::of(node).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disks settle");
+    Wire::of(node).call("/coffer.v1.Cluster/AwaitLock", Vec::new()).expect("the disks settle");
     lock_version(node)
 }
 

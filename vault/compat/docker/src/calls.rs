@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use coffer_proto::v1::cluster_client::ClusterClient;
 use coffer_proto::v1::configs_client::ConfigsClient;
 use coffer_proto::v1::events_client::EventsClient;
 use coffer_proto::v1::nodes_client::NodesClient;
 use coffer_proto::v1::roots_client::RootsClient;
 use coffer_proto::v1::secrets_client::SecretsClient;
 use coffer_proto::v1::services_client::ServicesClient;
-use coffer_proto::v1::swarm_client::SwarmClient;
 use hyper::http;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -45,7 +45,7 @@ clients! {
     roots: RootsClient,
     secrets: SecretsClient,
     services: ServicesClient,
-    swarm: SwarmClient,
+    cluster: ClusterClient,
 }
 
 /// Awaits a call's response with the default timeout.

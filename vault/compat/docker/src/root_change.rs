@@ -26,7 +26,7 @@ impl RootChange {
     /// by supplying its own root CA.
     pub(crate) fn of(
         ca_config: JsonObject<'_>,
-        settings: &v1::SwarmSettings,
+        settings: &v1::ClusterSettings,
         root: &v1::RootStatusResponse,
     ) -> Result<Option<Self>, HttpError> {
         let certificate = ca_config.text("SigningCACert")?;
@@ -122,7 +122,7 @@ mod tests {
             ("root", "", None, Some(1)),
         ] {
             let body = json!({ "ExternalCAs": external_cas, "SigningCACert": certificate, "SigningCAKey": key });
-            let settings = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
+            let settings = v1::ClusterSettings { force_rotate, ..v1::ClusterSettings::default() };
             let change =
                 RootChange::of(JsonObject::from_value(&body).unwrap(), &settings, &root).unwrap();
             let external_count = change.map(|change| match change {

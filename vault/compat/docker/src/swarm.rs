@@ -25,7 +25,7 @@ fn unavailable(message: &str) -> HttpError {
 
 /// Returns this node's status, or `None` if it is not in a cluster.
 pub(crate) async fn status(backend: &Backend) -> Option<v1::StatusResponse> {
-    rpc(calls::swarm(&backend.calls).status(v1::StatusRequest {})).await.ok()
+    rpc(calls::cluster(&backend.calls).status(v1::StatusRequest {})).await.ok()
 }
 
 async fn require_no_swarm(backend: &Backend) -> Result<(), HttpError> {
@@ -81,7 +81,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         settings: Some(swarm_settings::changed_settings(settings, &swarm_settings::defaults())),
     };
 
-    let mut swarm = calls::swarm(&backend.calls);
+    let mut swarm = calls::cluster(&backend.calls);
     let response = long_rpc(async move { swarm.init(request).await }).await?;
     ok(&response.node_id.into())
 }
@@ -111,7 +111,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
             if_missing: false,
         };
 
-        let mut swarm = calls::swarm(&backend.calls);
+        let mut swarm = calls::cluster(&backend.calls);
         match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {
             Ok(Ok(response)) if response.get_ref().done => return empty_response(StatusCode::OK),
             Ok(Ok(_)) | Err(_) => return Err(unavailable(STILL_JOINING)),
@@ -135,7 +135,7 @@ fn join_error(error: HttpError) -> HttpError {
 
 pub(crate) async fn leave(backend: &Backend, query: &Query) -> HttpResult {
     let request = v1::LeaveRequest { force: query.flag("force"), unless_in_use: false };
-    let mut swarm = calls::swarm(&backend.calls);
+    let mut swarm = calls::cluster(&backend.calls);
     let result = long_rpc(async move { swarm.leave(request).await }).await;
     result.map_err(|error| unavailable(&error.without_rpc_prefix().message))?;
     empty_response(StatusCode::OK)
@@ -153,7 +153,7 @@ impl PendingKey {
             return;
         }
         let request = v1::ActivateUnlockKeyRequest { version: self.0 };
-        if let Err(error) = rpc(calls::swarm(&backend.calls).activate_unlock_key(request)).await {
+        if let Err(error) = rpc(calls::cluster(&backend.calls).activate_unlock_key(request)).await {
             tracing::warn!(
                 error = error.message,
                 "cannot activate the unlock key that a Docker client fetched; \
@@ -166,7 +166,7 @@ impl PendingKey {
 /// Returns the pending key if there is one, and otherwise the active key.
 pub(crate) async fn unlock_key(backend: &Backend) -> HttpResult {
     let request = v1::UnlockKeyRequest::default();
-    let keys = rpc(calls::swarm(&backend.calls).unlock_key(request)).await?;
+    let keys = rpc(calls::cluster(&backend.calls).unlock_key(request)).await?;
     let Some(pending) = keys.pending_key else {
         return ok(&json!({ "UnlockKey": keys.unlock_key }));
     };
@@ -178,7 +178,7 @@ pub(crate) async fn unlock_key(backend: &Backend) -> HttpResult {
 pub(crate) async fn unlock(backend: &Backend, body: &Value) -> HttpResult {
     let request =
         v1::UnlockRequest { unlock_key: JsonObject::from_value(body)?.text("UnlockKey")? };
-    let mut swarm = calls::swarm(&backend.calls);
+    let mut swarm = calls::cluster(&backend.calls);
     let result = long_rpc(async move { swarm.unlock(request).await }).await.map(drop);
     result.map_err(HttpError::without_rpc_prefix).map_err(|error| match error.reason {
         Some(ErrorReason::NotLocked) => HttpError { status: StatusCode::CONFLICT, ..error },
@@ -188,8 +188,8 @@ pub(crate) async fn unlock(backend: &Backend, body: &Value) -> HttpResult {
     empty_response(StatusCode::OK)
 }
 
-async fn inspect_swarm(backend: &Backend) -> Result<v1::InspectSwarmResponse, HttpError> {
-    rpc(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await
+async fn inspect_swarm(backend: &Backend) -> Result<v1::InspectClusterResponse, HttpError> {
+    rpc(calls::cluster(&backend.calls).inspect(v1::InspectClusterRequest {})).await
 }
 
 /// Returns whether autolock is on. It counts as on while the unlock key is still pending, because
@@ -228,18 +228,18 @@ pub(crate) async fn cluster_json(backend: &Backend) -> Result<Value, HttpError> 
 pub(crate) async fn inspect(backend: &Backend) -> HttpResult {
     let mut cluster = cluster_json(backend).await?;
     // If access is denied, return the reason in place of the token, so that clients print it.
-    let tokens = match rpc(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await
-    {
-        Err(error) if error.status == StatusCode::FORBIDDEN => {
-            let reason = error.without_rpc_prefix().message;
-            v1::JoinTokensResponse {
-                worker: reason.clone(),
-                manager_withheld: reason,
-                ..Default::default()
+    let tokens =
+        match rpc(calls::cluster(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await {
+            Err(error) if error.status == StatusCode::FORBIDDEN => {
+                let reason = error.without_rpc_prefix().message;
+                v1::JoinTokensResponse {
+                    worker: reason.clone(),
+                    manager_withheld: reason,
+                    ..Default::default()
+                }
             }
-        }
-        tokens => tokens?,
-    };
+            tokens => tokens?,
+        };
     let manager = if tokens.manager.is_empty() { tokens.manager_withheld } else { tokens.manager };
     cluster["JoinTokens"] = json!({ "Worker": tokens.worker, "Manager": manager });
     ok(&cluster)
@@ -268,7 +268,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
 
     let mut changes = parse_changes(fields, has_autolock(backend).await, query)?;
     changes
-        .extend((settings != v1::SwarmSettings::default()).then(|| Change::Set(settings.into())));
+        .extend((settings != v1::ClusterSettings::default()).then(|| Change::Set(settings.into())));
 
     // Dry-run every change except the first, so that a rejection cannot leave the update half
     // applied. The first change needs no dry run, because nothing has been applied yet if it is
@@ -284,7 +284,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         // Store the new `ForceRotate` counter. The rotation has already begun, so a failure here
         // must not fail the call. Losing the value is harmless, because a client requests the next
         // rotation by incrementing whatever value is stored.
-        let counter_update = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
+        let counter_update = v1::ClusterSettings { force_rotate, ..v1::ClusterSettings::default() };
         Change::Set(counter_update.into()).apply(backend, false).await.ok();
     }
 
@@ -300,22 +300,22 @@ enum Change {
     Autolock(bool),
     Token(v1::NodeRole),
     UnlockKey,
-    Set(Box<v1::SwarmSettings>),
+    Set(Box<v1::ClusterSettings>),
 }
 
 impl Change {
     /// Applies the change. With `dry_run`, only checks whether it would be accepted.
     async fn apply(&self, backend: &Backend, dry_run: bool) -> Result<(), HttpError> {
-        let mut swarm = calls::swarm(&backend.calls);
+        let mut swarm = calls::cluster(&backend.calls);
         match self {
             Self::Autolock(is_on) => {
                 let request =
-                    v1::UpdateSwarmRequest { autolock: Some(*is_on), settings: None, dry_run };
+                    v1::UpdateClusterRequest { autolock: Some(*is_on), settings: None, dry_run };
                 rpc(swarm.update(request)).await.map(drop)
             }
             Self::Set(settings) => {
-                let settings = Some(v1::SwarmSettings::clone(settings));
-                let request = v1::UpdateSwarmRequest { autolock: None, settings, dry_run };
+                let settings = Some(v1::ClusterSettings::clone(settings));
+                let request = v1::UpdateClusterRequest { autolock: None, settings, dry_run };
                 rpc(swarm.update(request)).await.map(drop)
             }
             Self::Token(role) => {

@@ -35,7 +35,7 @@ pub(crate) fn refuse(flag: Option<&str>, field: &str, hint: &str) -> HttpError {
 }
 
 /// Returns the spec as JSON, without autolock and external CAs.
-pub(crate) fn to_json(settings: &v1::SwarmSettings) -> Value {
+pub(crate) fn to_json(settings: &v1::ClusterSettings) -> Value {
     let mut spec = json!({
         "Name": "default",
         "Labels": settings.labels.clone().unwrap_or_default().labels,
@@ -55,7 +55,7 @@ pub(crate) fn to_json(settings: &v1::SwarmSettings) -> Value {
 }
 
 /// Parses the settings in a spec, rejecting unsupported ones.
-pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError> {
+pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::ClusterSettings, HttpError> {
     refuse_fixed(spec)?;
 
     let orchestration = spec.object("Orchestration")?;
@@ -73,7 +73,7 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
     let labels = spec.has("Labels").then(|| spec.labels("Labels")).transpose()?;
     // Go clients send 0 for an unset field.
     let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
-    Ok(v1::SwarmSettings {
+    Ok(v1::ClusterSettings {
         task_history_limit: orchestration
             .has(history_field)
             .then(|| orchestration.signed_number(history_field))
@@ -89,13 +89,13 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
 /// Returns only the settings that differ from the current ones, since clients send back the entire
 /// spec.
 pub(crate) fn changed_settings(
-    requested: v1::SwarmSettings,
-    current: &v1::SwarmSettings,
-) -> v1::SwarmSettings {
+    requested: v1::ClusterSettings,
+    current: &v1::ClusterSettings,
+) -> v1::ClusterSettings {
     fn if_changed<T: PartialEq>(requested: Option<T>, current: Option<&T>) -> Option<T> {
         requested.filter(|requested| Some(requested) != current)
     }
-    v1::SwarmSettings {
+    v1::ClusterSettings {
         task_history_limit: if_changed(
             requested.task_history_limit,
             current.task_history_limit.as_ref(),
@@ -109,8 +109,8 @@ pub(crate) fn changed_settings(
 }
 
 /// Returns the settings of a new swarm.
-pub(crate) fn defaults() -> v1::SwarmSettings {
-    v1::SwarmSettings {
+pub(crate) fn defaults() -> v1::ClusterSettings {
+    v1::ClusterSettings {
         task_history_limit: i64::try_from(coffer_core::limits::TASK_HISTORY).ok(),
         cert_expiry_secs: Some(coffer_pki::leaf::LIFETIME_DEFAULT_SECS),
         labels: Some(v1::Labels::default()),
@@ -174,7 +174,7 @@ fn is_default(fields: JsonObject<'_>, field: &str, default: u64) -> bool {
 mod tests {
     use super::*;
 
-    fn parse_settings(spec: &Value) -> Result<v1::SwarmSettings, String> {
+    fn parse_settings(spec: &Value) -> Result<v1::ClusterSettings, String> {
         let requested =
             parse(JsonObject::from_value(spec).unwrap()).map_err(|error| error.message)?;
         Ok(changed_settings(requested, &defaults()))
@@ -185,13 +185,13 @@ mod tests {
         let from_go_client = json!({ "Labels": null, "Orchestration": {}, "CAConfig": {}, "TaskDefaults": {},
             "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 }, "Dispatcher": {} });
         for spec in [json!(null), from_go_client, to_json(&defaults())] {
-            assert_eq!(parse_settings(&spec), Ok(v1::SwarmSettings::default()), "{spec}");
+            assert_eq!(parse_settings(&spec), Ok(v1::ClusterSettings::default()), "{spec}");
         }
     }
 
     #[test]
     fn settings_round_trip() {
-        let settings = v1::SwarmSettings {
+        let settings = v1::ClusterSettings {
             task_history_limit: Some(0),
             cert_expiry_secs: Some(7_200),
             labels: Some(v1::Labels { labels: [("a".into(), "b".into())].into() }),

@@ -114,23 +114,23 @@ macro_rules! calls {
 }
 
 calls! {
-    SwarmInit = 1, "/coffer.v1.Swarm/Init", CallRule::Socket;
-    SwarmInspect = 2, "/coffer.v1.Swarm/Inspect", CallRule::Right(See, Cluster);
-    SwarmJoinTokens = 3, "/coffer.v1.Swarm/JoinTokens", CallRule::Right(Write, Node);
-    SwarmRotateKeys = 4, "/coffer.v1.Swarm/RotateKeys", CallRule::Right(Write, Node);
-    SwarmKeyStatus = 5, "/coffer.v1.Swarm/KeyStatus", CallRule::Right(See, Cluster);
-    SwarmWatchKeys = 270, "/coffer.v1.Swarm/WatchKeys", CallRule::Right(See, Cluster);
-    SwarmJoin = 6, "/coffer.v1.Swarm/Join", OTHER_CLUSTER;
-    SwarmLeave = 7, "/coffer.v1.Swarm/Leave", CallRule::Socket;
-    SwarmRotateToken = 8, "/coffer.v1.Swarm/RotateToken", CallRule::Right(Write, Node);
-    SwarmStatus = 9, "/coffer.v1.Swarm/Status", CallRule::Right(See, Cluster);
-    SwarmTime = 480, "/coffer.v1.Swarm/Time", CallRule::Root("the cluster's time decides which credentials work");
-    SwarmUpdate = 16, "/coffer.v1.Swarm/Update", SETTINGS;
-    SwarmApiPort = 475, "/coffer.v1.Swarm/ApiPort", CallRule::Right(See, Cluster);
-    SwarmUnlockKey = 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY;
-    SwarmActivateUnlockKey = 400, "/coffer.v1.Swarm/ActivateUnlockKey", UNLOCK_KEY;
-    SwarmUnlock = 18, "/coffer.v1.Swarm/Unlock", CallRule::Socket;
-    SwarmAwaitLock = 19, "/coffer.v1.Swarm/AwaitLock", CallRule::Right(Write, Node);
+    ClusterInit = 1, "/coffer.v1.Cluster/Init", CallRule::Socket;
+    ClusterInspect = 2, "/coffer.v1.Cluster/Inspect", CallRule::Right(See, Cluster);
+    ClusterJoinTokens = 3, "/coffer.v1.Cluster/JoinTokens", CallRule::Right(Write, Node);
+    ClusterRotateKeys = 4, "/coffer.v1.Cluster/RotateKeys", CallRule::Right(Write, Node);
+    ClusterKeyStatus = 5, "/coffer.v1.Cluster/KeyStatus", CallRule::Right(See, Cluster);
+    ClusterWatchKeys = 270, "/coffer.v1.Cluster/WatchKeys", CallRule::Right(See, Cluster);
+    ClusterJoin = 6, "/coffer.v1.Cluster/Join", OTHER_CLUSTER;
+    ClusterLeave = 7, "/coffer.v1.Cluster/Leave", CallRule::Socket;
+    ClusterRotateToken = 8, "/coffer.v1.Cluster/RotateToken", CallRule::Right(Write, Node);
+    ClusterStatus = 9, "/coffer.v1.Cluster/Status", CallRule::Right(See, Cluster);
+    ClusterTime = 480, "/coffer.v1.Cluster/Time", CallRule::Root("the cluster's time decides which credentials work");
+    ClusterUpdate = 16, "/coffer.v1.Cluster/Update", SETTINGS;
+    ClusterApiPort = 475, "/coffer.v1.Cluster/ApiPort", CallRule::Right(See, Cluster);
+    ClusterUnlockKey = 17, "/coffer.v1.Cluster/UnlockKey", UNLOCK_KEY;
+    ClusterActivateUnlockKey = 400, "/coffer.v1.Cluster/ActivateUnlockKey", UNLOCK_KEY;
+    ClusterUnlock = 18, "/coffer.v1.Cluster/Unlock", CallRule::Socket;
+    ClusterAwaitLock = 19, "/coffer.v1.Cluster/AwaitLock", CallRule::Right(Write, Node);
     NodesList = 10, "/coffer.v1.Nodes/List", CallRule::Right(See, Node);
     NodesInspect = 11, "/coffer.v1.Nodes/Inspect", CallRule::Right(See, Node);
     NodesUpdate = 12, "/coffer.v1.Nodes/Update", CallRule::Right(Write, Node);
@@ -161,10 +161,10 @@ calls! {
     TokensCreate = 30, "/coffer.v1.Tokens/Create", CallRule::Right(Write, Node);
     TokensList = 31, "/coffer.v1.Tokens/List", CallRule::Right(See, Cluster);
     TokensRevoke = 32, "/coffer.v1.Tokens/Revoke", CallRule::Right(Write, Node);
-    CertificatesLog = 33, "/coffer.v1.Certificates/Log", CallRule::Right(See, Cluster);
-    CertificatesVerifyLog = 34, "/coffer.v1.Certificates/VerifyLog", CallRule::Right(See, Cluster);
-    CertificatesCrl = 35, "/coffer.v1.Certificates/Crl", CallRule::Right(See, Cluster);
-    CertificatesTimeline = 680, "/coffer.v1.Certificates/Timeline", CallRule::Right(See, Secret);
+    NodeCertsLog = 33, "/coffer.v1.NodeCerts/Log", CallRule::Right(See, Cluster);
+    NodeCertsVerifyLog = 34, "/coffer.v1.NodeCerts/VerifyLog", CallRule::Right(See, Cluster);
+    NodeCertsCrl = 35, "/coffer.v1.NodeCerts/Crl", CallRule::Right(See, Cluster);
+    NodeCertsTimeline = 680, "/coffer.v1.NodeCerts/Timeline", CallRule::Right(See, Secret);
     RootsRotate = 36, "/coffer.v1.Roots/Rotate", ROOT_CERTIFICATE;
     RootsStatus = 37, "/coffer.v1.Roots/Status", CallRule::Right(See, Cluster);
     RootsWatch = 271, "/coffer.v1.Roots/Watch", CallRule::Right(See, Cluster);
@@ -418,8 +418,8 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let root_calls = [
-            Call::SwarmJoin,
-            Call::SwarmTime,
+            Call::ClusterJoin,
+            Call::ClusterTime,
             Call::BackupSave,
             Call::BackupRestore,
             Call::BackupRestoreSecrets,
@@ -428,9 +428,9 @@ mod tests {
         assert_eq!(calls_where(|rule| matches!(rule, CallRule::Root(_))), root_calls);
         // Root can delegate these calls by granting the admin role over all names.
         let admin_calls = [
-            Call::SwarmUpdate,
-            Call::SwarmUnlockKey,
-            Call::SwarmActivateUnlockKey,
+            Call::ClusterUpdate,
+            Call::ClusterUnlockKey,
+            Call::ClusterActivateUnlockKey,
             Call::RootsRotate,
             Call::RootsAbort,
             Call::RootsSignBy,

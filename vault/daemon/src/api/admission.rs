@@ -113,7 +113,7 @@ fn is_authorized_when_applied(call: Call) -> bool {
 /// Returns whether a call may use this manager's own permissions if there is no majority.
 fn allows_stale(call: Call, freshness: Freshness, is_remote: bool) -> bool {
     match call {
-        Call::SwarmStatus
+        Call::ClusterStatus
         | Call::MonitorHeartbeats
         | Call::MonitorOverview
         | Call::ConsulStatusDescribe => true,
@@ -124,7 +124,7 @@ fn allows_stale(call: Call, freshness: Freshness, is_remote: bool) -> bool {
 
 /// Returns whether workers and locked managers also serve this call.
 fn is_node_local(call: Call) -> bool {
-    matches!(call, Call::SwarmStatus | Call::AuditQuery | Call::AuditVerify)
+    matches!(call, Call::ClusterStatus | Call::AuditQuery | Call::AuditVerify)
 }
 
 fn require(rights: &Rights, rule: CallRule) -> Result<(), AccessRefusal> {

@@ -56,7 +56,7 @@ fn allows_stale(call: Call) -> bool {
             | Call::ServicesTasks
             | Call::VolumesList
             | Call::VolumesInspect
-            | Call::SwarmUnlockKey
+            | Call::ClusterUnlockKey
     )
 }
 
@@ -85,7 +85,7 @@ mod tests {
                 "{invalid:?}"
             );
         }
-        for call in [Call::SecretsRotate, Call::SwarmJoinTokens, Call::RaftVote] {
+        for call in [Call::SecretsRotate, Call::ClusterJoinTokens, Call::RaftVote] {
             assert_eq!(read(call, "stale"), Err(tonic::Code::InvalidArgument));
         }
     }

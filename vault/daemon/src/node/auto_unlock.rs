@@ -78,7 +78,7 @@ impl Daemon {
         command.record_unlock(key.version);
         let actor = Actor {
             pid: std::process::id(),
-            call: Call::SwarmUnlock.number(),
+            call: Call::ClusterUnlock.number(),
             node: self.manager().ok().map(|manager| manager.node_id()),
             caller: Some(Caller::Root),
             note: Note::new("by the unlock command"),

@@ -42,7 +42,7 @@ fn invalid_utf8_is_rejected_in_common_fields() {
         ("Services/CreateService", spec(&field(4, INVALID_UTF8))),
         ("Services/CreateService", spec(&field(5, &field(3, INVALID_UTF8)))),
         ("Services/InspectService", field(1, INVALID_UTF8)),
-        ("Swarm/Init", field(1, INVALID_UTF8)),
+        ("Cluster/Init", field(1, INVALID_UTF8)),
     ] {
         let status = wire.call(&format!("/coffer.v1.{path}"), message).unwrap_err();
         assert!(

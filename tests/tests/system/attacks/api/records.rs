@@ -46,7 +46,7 @@ fn rejected_and_undecodable_calls_are_audited() {
         ("/coffer.v1.Secrets/Inspect", field(1, b"missing"), Code::NotFound),
         ("/coffer.v1.Secrets/Destroy", field(1, b"missing"), Code::NotFound),
         ("/coffer.v1.Services/Logs", field(1, b"missing"), Code::NotFound),
-        ("/coffer.v1.Swarm/Init", vec![], Code::FailedPrecondition),
+        ("/coffer.v1.Cluster/Init", vec![], Code::FailedPrecondition),
     ];
     for (count, (path, message, code)) in calls.into_iter().enumerate() {
         assert_eq!(wire.call_for_code(path, message), code, "{path}");

@@ -166,12 +166,12 @@ async fn abandoned_change_finishes_and_is_audited() {
     let (_dir, daemon) = daemon().await;
     let uid = rustix::process::geteuid().as_raw();
     let changes = [
-        Call::SwarmInit,
-        Call::SwarmJoin,
-        Call::SwarmLeave,
-        Call::SwarmUnlock,
-        Call::SwarmUpdate,
-        Call::SwarmUnlockKey,
+        Call::ClusterInit,
+        Call::ClusterJoin,
+        Call::ClusterLeave,
+        Call::ClusterUnlock,
+        Call::ClusterUpdate,
+        Call::ClusterUnlockKey,
         Call::BackupRestore,
         Call::SecretsPurge,
         Call::NodesUpdate,

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use zeroize::Zeroizing;
 
-use super::swarm::{pending_key, would_change};
+use super::cluster::{pending_key, would_change};
 use crate::api::convert::{self, request_context};
 use crate::api::errors;
 use crate::api::request_error::RequestError;
@@ -108,7 +108,7 @@ impl Backup for Daemon {
         let restored =
             Box::pin(self.restore(contents, &options.advertise_addr, &options.replaces)).await;
         let restored = restored.map_err(|error| errors::init_status(&error))?;
-        super::swarm::enable(volumes);
+        super::cluster::enable(volumes);
 
         Ok(Response::new(v1::RestoreBackupResponse {
             header: Some(restored.header.into()),

@@ -11,14 +11,14 @@ use coffer_pki::crl::CrlError;
 use coffer_pki::issued::{CertificateSummary, Record, Subject};
 use coffer_pki::leaf::Role;
 use coffer_proto::v1;
-use coffer_proto::v1::certificates_server::Certificates;
+use coffer_proto::v1::node_certs_server::NodeCerts;
 use tonic::{Request, Response, Status};
 
 use super::audit_scan::scan;
 use crate::api::convert;
 use crate::node::Daemon;
 
-impl Certificates for Daemon {
+impl NodeCerts for Daemon {
     async fn timeline(
         &self,
         request: Request<v1::TimelineRequest>,

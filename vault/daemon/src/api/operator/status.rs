@@ -143,8 +143,8 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
 }
 
 /// Returns all settings, including those left at their defaults.
-pub(in crate::api) fn settings(cluster: &Cluster) -> v1::SwarmSettings {
-    v1::SwarmSettings {
+pub(in crate::api) fn settings(cluster: &Cluster) -> v1::ClusterSettings {
+    v1::ClusterSettings {
         task_history_limit: i64::try_from(cluster.settings.tasks_kept()).ok(),
         cert_expiry_secs: Some(certificate_lifetime_secs(cluster)),
         labels: Some(v1::Labels { labels: cluster.settings.labels.as_map().clone() }),

@@ -1,4 +1,4 @@
-//! `Swarm.Time`, which shows the cluster's time, sets it back, or ends a hold.
+//! `Cluster.Time`, which shows the cluster's time, sets it back, or ends a hold.
 
 use coffer_core::cluster::hold::TimeChange;
 use coffer_core::limits::CLOCK_WRONG_NS;

@@ -10,16 +10,16 @@ use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::{LockProgress, Manager, OpenedUnlockKey, UnlockKeys};
-use coffer_proto::v1::swarm_server::Swarm;
+use coffer_proto::v1::cluster_server::Cluster;
 use coffer_proto::v1::{
     ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, ApiPortRequest, ApiPortResponse,
-    ApiPortSecrets, AwaitLockRequest, AwaitLockResponse, InitRequest, InitResponse,
-    InspectSwarmRequest, InspectSwarmResponse, JoinRequest, JoinResponse, JoinTokensRequest,
-    JoinTokensResponse, KeyStatus, KeyStatusRequest, KeyStatusResponse, LeaveRequest,
-    LeaveResponse, NodeRole, PendingUnlockKey, RecoverableState, RotateKeysRequest,
-    RotateKeysResponse, RotateTokenRequest, StatusRequest, StatusResponse, SwarmSettings,
-    TimeRequest, TimeResponse, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse,
-    UpdateSwarmRequest, UpdateSwarmResponse,
+    ApiPortSecrets, AwaitLockRequest, AwaitLockResponse, ClusterSettings, InitRequest,
+    InitResponse, InspectClusterRequest, InspectClusterResponse, JoinRequest, JoinResponse,
+    JoinTokensRequest, JoinTokensResponse, KeyStatus, KeyStatusRequest, KeyStatusResponse,
+    LeaveRequest, LeaveResponse, NodeRole, PendingUnlockKey, RecoverableState, RotateKeysRequest,
+    RotateKeysResponse, RotateTokenRequest, StatusRequest, StatusResponse, TimeRequest,
+    TimeResponse, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse,
+    UpdateClusterRequest, UpdateClusterResponse,
 };
 use coffer_raft::{Freshness, View};
 use tokio::time::timeout;
@@ -69,7 +69,7 @@ pub(super) fn enable(volumes: Option<&Arc<Volumes>>) {
     }
 }
 
-impl Swarm for Daemon {
+impl Cluster for Daemon {
     type WatchKeysStream = ResponseStream<KeyStatusResponse>;
 
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
@@ -232,7 +232,7 @@ impl Swarm for Daemon {
         }
         let rotated = manager.rotate_token(context, role).await;
         rotated.map_err(|error| crate::api::cluster::ca::admit_status(&error))?;
-        Swarm::join_tokens(self, request.map(|_| JoinTokensRequest {})).await
+        Cluster::join_tokens(self, request.map(|_| JoinTokensRequest {})).await
     }
 
     async fn status(
@@ -261,11 +261,11 @@ impl Swarm for Daemon {
 
     async fn inspect(
         &self,
-        _request: Request<InspectSwarmRequest>,
-    ) -> Result<Response<InspectSwarmResponse>, Status> {
+        _request: Request<InspectClusterRequest>,
+    ) -> Result<Response<InspectClusterResponse>, Status> {
         let (cluster, local) = self.cluster().await?;
         let manager = self.manager()?;
-        Ok(Response::new(InspectSwarmResponse {
+        Ok(Response::new(InspectClusterResponse {
             disk_stalled_ms: status::disk_stalled_ms(&manager),
             cluster_id: cluster.id.to_string(),
             node_id: local.node_id.to_string(),
@@ -305,11 +305,11 @@ impl Swarm for Daemon {
 
     async fn update(
         &self,
-        request: Request<UpdateSwarmRequest>,
-    ) -> Result<Response<UpdateSwarmResponse>, Status> {
+        request: Request<UpdateClusterRequest>,
+    ) -> Result<Response<UpdateClusterResponse>, Status> {
         let manager = self.manager()?;
         let context = convert::request_context(&request, &[])?;
-        let UpdateSwarmRequest { autolock, settings, dry_run } = request.into_inner();
+        let UpdateClusterRequest { autolock, settings, dry_run } = request.into_inner();
         let (mut settings, secrets) = parse_settings(settings)?;
         if let Some(secrets) = secrets {
             settings.api.certificate =
@@ -342,7 +342,7 @@ impl Swarm for Daemon {
         let new_key = new_key.map_err(|error| errors::locking_status(&error))?;
 
         let index = manager.consensus().view().state.index();
-        Ok(Response::new(UpdateSwarmResponse {
+        Ok(Response::new(UpdateClusterResponse {
             pending_key: new_key.as_ref().map(pending_key),
             index,
         }))
@@ -487,9 +487,9 @@ pub(super) fn pending_key(pending: &OpenedUnlockKey) -> PendingUnlockKey {
 
 /// Parses the settings. The API port's secrets are returned separately, to be looked up.
 fn parse_settings(
-    settings: Option<SwarmSettings>,
+    settings: Option<ClusterSettings>,
 ) -> Result<(SettingsChange, Option<ApiPortSecrets>), Status> {
-    let SwarmSettings {
+    let ClusterSettings {
         task_history_limit,
         cert_expiry_secs,
         labels,
@@ -507,7 +507,7 @@ fn parse_settings(
 
 /// Parses the settings of a new cluster.
 fn parse_first_settings(
-    settings: Option<SwarmSettings>,
+    settings: Option<ClusterSettings>,
     is_owner: bool,
 ) -> Result<SettingsChange, Status> {
     match parse_settings(settings)? {
