@@ -49,8 +49,8 @@ use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
 use crate::host::{self, FlagValue, HostSelection, ReadConsistency};
 pub(crate) use access::{
-    AccessCommand, BindingArgs, EndArgs, GroupCommand, InviteArgs, RightArgs, UpdateIdentityArgs,
-    trust,
+    AccessCommand, BindingArgs, EndArgs, GroupCommand, InviteArgs, PermissionArgs,
+    UpdateIdentityArgs, trust,
 };
 pub(crate) use amount::{parse_bytes, parse_cpus, parse_ratio};
 pub(crate) use audit::{AuditArgs, AuditCommand, QueryArgs};

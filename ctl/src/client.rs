@@ -61,8 +61,8 @@ use crate::limits::{
 use crate::platform::START_ADVICE;
 use crate::session::{LoginRequired, Session};
 pub(crate) use access::{
-    Binding, CanIResponse, GrantResponse, IdentityChange, RightHolder, Subject, WhoAmIResponse,
-    binding,
+    Binding, CanIResponse, GrantResponse, IdentityChange, PermissionHolder, Subject,
+    WhoAmIResponse, binding,
 };
 pub(crate) use backup::{BackupKey, RestoreResult, SendError};
 pub(crate) use coffer_proto::v1::{

@@ -102,7 +102,7 @@ pub(crate) enum AccessCommand {
     #[command(after_help = "Example:\n  coffer access who read secret/shop-db")]
     Who {
         #[command(flatten)]
-        right: RightArgs,
+        permission: PermissionArgs,
         #[command(flatten)]
         list: ListArgs,
     },
@@ -256,7 +256,7 @@ pub(crate) struct EndArgs {
 
 /// A permission, written as a verb and an object.
 #[derive(Debug, Args)]
-pub(crate) struct RightArgs {
+pub(crate) struct PermissionArgs {
     /// see, read, use, write, remove or register
     #[arg(value_name = "VERB", value_parser = Verb::parse)]
     verb: Verb,
@@ -293,7 +293,7 @@ impl EndArgs {
     }
 }
 
-impl RightArgs {
+impl PermissionArgs {
     /// Returns the verb, kind and name. The name is empty for kinds that have no names.
     pub(crate) fn parts(&self) -> (Verb, Kind, &str) {
         (self.verb, self.object.0, &self.object.1)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use coffer_core::access::SubjectName;
 
-use super::access::RightArgs;
+use super::access::PermissionArgs;
 use super::{JsonArgs, ListArgs};
 
 #[derive(Debug, Subcommand)]
@@ -74,7 +74,7 @@ pub(crate) struct LoginArgs {
 #[derive(Debug, Args)]
 pub(crate) struct CanIArgs {
     #[command(flatten)]
-    pub(crate) right: RightArgs,
+    pub(crate) permission: PermissionArgs,
     /// Show the binding that allows it, or what is missing and who can grant it
     #[arg(long)]
     pub(crate) explain: bool,

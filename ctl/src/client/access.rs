@@ -5,7 +5,7 @@ use coffer_proto::{api, v1};
 
 use super::{CallError, Client, all_pages, non_empty};
 pub(crate) use coffer_proto::v1::{
-    Binding, CanIResponse, GrantResponse, RightHolder, Subject,
+    Binding, CanIResponse, GrantResponse, PermissionHolder, Subject,
     UpdateIdentityRequest as IdentityChange, WhoAmIResponse,
 };
 

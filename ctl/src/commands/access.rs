@@ -61,7 +61,7 @@ pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Re
         AccessCommand::Inspect { format, names } => {
             list::inspect(host, format.as_deref(), &names).await
         }
-        AccessCommand::Who { right, list } => list::who(host, &right, &list).await,
+        AccessCommand::Who { permission, list } => list::who(host, &permission, &list).await,
         AccessCommand::Suspend { names } => suspend(host, &names, true).await,
         AccessCommand::Resume { names, yes } => {
             exposure::confirm_resumption(host, &names, yes).await?;
@@ -95,7 +95,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
         names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
     let until = resolve_expiry(host, end).await?.unwrap_or(0);
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
-    let rights = match &binding {
+    let permissions = match &binding {
         Some(binding) => format!("{name} is {}.", display::format_binding(binding)),
         None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
     };
@@ -118,7 +118,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     }
 
     out::line(format_args!(
-        "Send {name} this command to run on a machine that has coffer and an SSH key:\n\n    coffer login {line}\n\nIt works once and expires at {}.\nSend it privately: the first person to run it becomes {name}.\n{rights}",
+        "Send {name} this command to run on a machine that has coffer and an SSH key:\n\n    coffer login {line}\n\nIt works once and expires at {}.\nSend it privately: the first person to run it becomes {name}.\n{permissions}",
         human::rfc3339_seconds(expires_at)
     ))?;
     if ["coffer://127.", "coffer://[::1]"].iter().any(|loopback| line.starts_with(loopback)) {

@@ -234,7 +234,7 @@ pub(super) fn current_versions(secrets: &[v1::Secret]) -> Vec<String> {
 
 /// Names the configs that match these filters, since a read or an export has only secrets.
 pub(super) async fn warn_about_configs(client: &Client, filters: Vec<(String, String)>) {
-    // The caller may have no right to list them.
+    // The caller may have no permission to list them.
     let configs = client.list_secrets(Class::Config, filters).await.unwrap_or_default();
     let names: Vec<_> = configs.iter().map(|config| config.spec().name.clone()).collect();
     if !names.is_empty() {

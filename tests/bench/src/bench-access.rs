@@ -98,9 +98,9 @@ async fn main() -> Result<()> {
 }
 
 /// Returns the manager's CPU time per create and per read, for a non-root caller.
-async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Result<[f64; 2]> {
+async fn cpu_us(program: &Path, dir: &Path, has_permissions: bool, secs: f64) -> Result<[f64; 2]> {
     let daemon = Daemon::init(program, dir).await?;
-    if has_rights {
+    if has_permissions {
         bind_all(&daemon).await?;
     }
     let config = format!("{ALLOWED_PREFIX}-config");
@@ -180,9 +180,9 @@ fn decision_us() -> Result<f64> {
     let start = Instant::now();
     let count = 1_000_000;
     for (uid, name) in requests.iter().cycle().take(count) {
-        let rights =
-            black_box(&policy).rights_of_user(Some(Login::User(node, *uid)), Timestamp::default());
-        assert!(rights.may(Verb::Read, Kind::Secret, name));
+        let permissions = black_box(&policy)
+            .permissions_of_user(Some(Login::User(node, *uid)), Timestamp::default());
+        assert!(permissions.may(Verb::Read, Kind::Secret, name));
     }
     Ok(start.elapsed().as_secs_f64() * 1e6 / count as f64)
 }

@@ -32,7 +32,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use coffer_core::access::{Caller, Rights};
+use coffer_core::access::{Caller, Permissions};
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use coffer_core::id::ObjectId;
@@ -300,12 +300,12 @@ impl Audit {
     }
 
     /// Returns how long a caller must wait before this call, because its changes fill the log.
-    pub fn delay_for(&self, actor: &Actor, rights: &Rights) -> Option<Duration> {
+    pub fn delay_for(&self, actor: &Actor, permissions: &Permissions) -> Option<Duration> {
         let pacer = self.files()?.pacer.lock();
         if !pacer.is_slowing() {
             return None;
         }
-        let attribution = Attribution::of(rights, None, String::new());
+        let attribution = Attribution::of(permissions, None, String::new());
         let record =
             Record { index: 1, ..Record::new(Timestamp::default(), actor.clone(), attribution) };
         pacer.delay(&rescue::caller_of(&record)).filter(|_| record.is_paced())

@@ -399,7 +399,8 @@ fn flooding_caller_is_slowed_before_losing_a_record() {
     let dir = coffer_testkit::temp_dir();
     let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
     let actor = |uid, call: Call| Actor { uid, call: call.number(), ..Actor::CLUSTER };
-    let is_slowed = |audit: &Audit, actor| audit.delay_for(&actor, &Rights::default()).is_some();
+    let is_slowed =
+        |audit: &Audit, actor| audit.delay_for(&actor, &Permissions::default()).is_some();
     let mallory = || actor(1_000, Call::SecretsRotate);
     let mut audit = open_at(dir.path(), settings.clone()).unwrap();
     let mut count = 0;

@@ -1,5 +1,5 @@
 //! Access control (see `docs/how-to/access.md`). A binding grants a role on all objects whose names
-//! match a pattern, and `Rights` makes every access decision. `state/access/required_rights` defines the rights that
+//! match a pattern, and `Permissions` makes every access decision. `state/access/required_permissions` defines the permissions that
 //! each command requires, and `calls` defines those that each API call requires.
 
 mod approval;
@@ -17,12 +17,12 @@ mod identity;
 mod issuer;
 mod jwt_login;
 mod names;
+mod permissions;
 mod policy;
 mod policy_change;
 mod program_sessions;
 mod refusal;
 mod request;
-mod rights;
 mod role;
 mod teams;
 mod token;
@@ -34,7 +34,7 @@ pub(crate) use authors::add_authors;
 pub use authors::{Author, Delegation};
 pub use bearer::{Lease, LeaseTerms, SessionChange, bearer_key};
 pub use calls::{CALLS, Call, CallRule, Caller, may_call};
-pub use explain::RightHolder;
+pub use explain::PermissionHolder;
 pub use fetched_keys::{AddressError, FetchedKeys, require_dialable, require_proxiable};
 pub(crate) use file::{Declaration, Fact, IssuerFact, UserLine};
 pub use file::{LineError, PolicyFile};
@@ -48,11 +48,11 @@ pub use names::{
     IssuerName, IssuerNameError, Names, NamesError, SOCKET_GROUP, SubjectName, SubjectNameError,
     TLS_CA_GROUP,
 };
+pub use permissions::{Permissions, RequiredPermission};
 pub use policy::{Credential, Policy};
 pub use policy_change::{Batch, IdentityChange, PolicyChange};
 pub use refusal::{AccessRefusal, RefusalKind};
 pub use request::{AccessRequest, Decision, RequestChange, RequestedGrant, Verdict};
-pub use rights::{RequiredRight, Rights};
 pub(crate) use role::words;
 pub use role::{Kind, Role, Verb, WordError};
 pub use token::{Network, NetworkError, Token, TokenDigest};

@@ -1,7 +1,7 @@
 //! Configs as a key-value store, which is how Consul's clients see them. The key `K` is the config
 //! `consul/K`.
 
-use crate::access::{AccessRefusal, Kind, RequiredRight, Rights, Verb};
+use crate::access::{AccessRefusal, Kind, Permissions, RequiredPermission, Verb};
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::kv::invalid;
@@ -61,16 +61,16 @@ impl KeyPrefix {
     }
 }
 
-impl Rights {
-    /// Checks that the caller has a right on some key under `path`, whether or not it exists.
-    /// Otherwise a client that has lost its right would conclude that its keys were deleted.
+impl Permissions {
+    /// Checks that the caller has a permission on some key under `path`, whether or not it exists.
+    /// Otherwise a client that has lost its permission would conclude that its keys were deleted.
     pub fn require_some_key(&self, verb: Verb, path: &Folded) -> Result<(), AccessRefusal> {
         let mut bindings =
             self.bindings().filter(|binding| binding.names.as_str().starts_with(path.as_str()));
         if bindings.any(|binding| binding.role.allows(verb, Kind::Config)) {
             return Ok(());
         }
-        self.require(&RequiredRight::new(verb, Kind::Config, format!("{path}*")))
+        self.require(&RequiredPermission::new(verb, Kind::Config, format!("{path}*")))
     }
 }
 
@@ -108,14 +108,14 @@ pub struct KeyPut {
 }
 
 impl KeyAction {
-    /// Returns the required right, which does not depend on which keys exist.
-    pub(crate) fn right(&self) -> RequiredRight {
+    /// Returns the required permission, which does not depend on which keys exist.
+    pub(crate) fn permission(&self) -> RequiredPermission {
         let (verb, name) = match self {
             Self::Put(put) => (Verb::Write, put.name.shared()),
             Self::Delete(name, _) => (Verb::Remove, name.shared()),
             Self::DeleteTree(prefix) => (Verb::Remove, format!("{}*", prefix.path()).into()),
         };
-        RequiredRight::new(verb, Kind::Config, name)
+        RequiredPermission::new(verb, Kind::Config, name)
     }
 
     /// Returns the written config. The deleted ones are only known once the action is applied.

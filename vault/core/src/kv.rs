@@ -1,12 +1,12 @@
 //! Secrets as a key-value store of JSON objects, which is how Vault's clients see them.
 //!
-//! These are the same secrets with the same rights. The differences are that a write creates or
+//! These are the same secrets with the same permissions. The differences are that a write creates or
 //! rotates as needed, and that secrets are grouped into mounts and folders.
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::access::{AccessRefusal, Kind, RefusalKind, RequiredRight, Verb};
+use crate::access::{AccessRefusal, Kind, RefusalKind, RequiredPermission, Verb};
 use crate::id::ObjectId;
 use crate::keys::seal::{Plaintext, Sealed};
 use crate::labels::Labels;
@@ -115,9 +115,9 @@ impl MountName {
         Folder::of(&self.0)
     }
 
-    /// Returns a right over all of the mount's secrets.
-    pub fn right(&self, verb: Verb) -> RequiredRight {
-        self.folder().right(verb)
+    /// Returns a permission over all of the mount's secrets.
+    pub fn permission(&self, verb: Verb) -> RequiredPermission {
+        self.folder().permission(verb)
     }
 }
 
@@ -147,10 +147,12 @@ impl Folder {
         if text == PLAIN_MOUNT { Self::Plain } else { Self::Paths(format!("{text}/")) }
     }
 
-    pub(crate) fn right(&self, verb: Verb) -> RequiredRight {
+    pub(crate) fn permission(&self, verb: Verb) -> RequiredPermission {
         match self {
-            Self::Plain => RequiredRight::on_all(verb, Kind::Secret),
-            Self::Paths(prefix) => RequiredRight::new(verb, Kind::Secret, format!("{prefix}*")),
+            Self::Plain => RequiredPermission::on_all(verb, Kind::Secret),
+            Self::Paths(prefix) => {
+                RequiredPermission::new(verb, Kind::Secret, format!("{prefix}*"))
+            }
         }
     }
 }

@@ -69,7 +69,7 @@ mod service;
 mod webhook;
 mod workload;
 
-pub use access::effects::{Effect, Effects, RightChange, Sample};
+pub use access::effects::{Effect, Effects, PermissionChange, Sample};
 pub use access::policy_file::{FactChange, Plan};
 pub use acme::{AcmePlan, AcmeSender};
 pub use builder::StateBuilder;
@@ -273,9 +273,9 @@ impl State {
             self.end_restore_gap();
         }
 
-        let rights = self.rights(command.actor.as_ref(), self.clock);
+        let permissions = self.permissions(command.actor.as_ref(), self.clock);
         let mut attribution =
-            command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
+            command.actor.as_ref().and_then(|_| self.attribute(&permissions, &command.action));
 
         let cached = command.request.and_then(|id| self.requests.outcome(id));
         #[cfg(any(test, feature = "planted"))]
@@ -289,8 +289,8 @@ impl State {
             };
         }
 
-        let sponsors = self.sponsors_for(&rights, &command.action);
-        let caller = command.actor.as_ref().and_then(|actor| rights.author(actor, sponsors));
+        let sponsors = self.sponsors_for(&permissions, &command.action);
+        let caller = command.actor.as_ref().and_then(|actor| permissions.author(actor, sponsors));
         let adopted = if let command::Action::Case(CaseAction::Adopt(case, key)) = &command.action {
             self.recreation(*case, key)
         } else {
@@ -300,9 +300,9 @@ impl State {
         let mut stamp = Stamp {
             index,
             at: self.clock,
-            author: rights.approver(),
+            author: permissions.approver(),
             caller,
-            approves_folders: self.approves_folders(&rights, authored),
+            approves_folders: self.approves_folders(&permissions, authored),
             events: Vec::new(),
             audited: None,
             audit_kind: None,
@@ -314,15 +314,16 @@ impl State {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
 
-        let is_by_root = command.actor.is_some() && rights.is_root();
-        let authorized = self.authorize_entry(rights, &command.action);
-        let result = authorized.and_then(|rights| {
+        let is_by_root = command.actor.is_some() && permissions.is_root();
+        let authorized = self.authorize_entry(permissions, &command.action);
+        let result = authorized.and_then(|permissions| {
             if !is_current_era && command.action.carries_dates() {
                 let text =
                     "the cluster's time was just set back, so nothing was changed: try again";
                 return Err(RefusalKind::Invalid.with_message(text).into());
             }
-            self.apply_action(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
+            self.apply_action(&mut stamp, command.action)
+                .map_err(|refusal| permissions.redact(refusal))
         });
 
         if self.nodes.take_catalog_change() {

@@ -108,7 +108,7 @@ pub struct Args {
     pub memory_budget: u64,
 
     /// Percentage of --memory-budget, and of the cluster's task limit, available to callers whose
-    /// rights cover one name prefix
+    /// permissions cover one name prefix
     #[arg(long, env = "COFFERD_PREFIX_SHARE", value_name = "PERCENT", default_value_t = PREFIX_SHARE_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub prefix_share: u8,
 

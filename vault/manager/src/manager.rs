@@ -56,7 +56,7 @@ use coffer_core::state::command::KeysAction;
 
 pub use changed::Changed;
 use coffer_audit::{Audit, AuditContext, Settings};
-use coffer_core::access::Rights;
+use coffer_core::access::Permissions;
 use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::renewal::RenewalLimiter;
@@ -504,14 +504,14 @@ impl Manager {
         feature::require_level(feature::required_to_propose(&action), self.consensus.level())?;
 
         self.check_permission(&context, &action).await?;
-        let rights = self.rights_now(context.actor.as_ref());
-        self.require_audit_space(&context, &rights, &action)?;
-        self.protect_from_exposed(&context, &rights, &action)?;
+        let permissions = self.permissions_now(context.actor.as_ref());
+        self.require_audit_space(&context, &permissions, &action)?;
+        self.protect_from_exposed(&context, &permissions, &action)?;
         self.protect_placeholders(&context, &action)?;
 
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
         let _reservation = self.require_budget(context.actor.as_ref(), &action).await?;
-        let slot = self.take_queue_slot(&context, &rights, &action).await;
+        let slot = self.take_queue_slot(&context, &permissions, &action).await;
         if context.actor.is_some() && self.may_affect_volumes(&action) {
             Box::pin(self.protect_volumes(&context, &action)).await?;
         }
@@ -534,14 +534,14 @@ impl Manager {
     }
 
     /// Returns the permissions that a request's caller has in the given state.
-    pub fn rights(&self, state: &State, context: &RequestContext) -> Rights {
-        state.rights(context.actor.as_ref(), self.now())
+    pub fn permissions(&self, state: &State, context: &RequestContext) -> Permissions {
+        state.permissions(context.actor.as_ref(), self.now())
     }
 
-    /// Returns a caller's rights according to this manager's current state.
-    pub fn rights_now(&self, actor: Option<&Actor>) -> Rights {
+    /// Returns a caller's permissions according to this manager's current state.
+    pub fn permissions_now(&self, actor: Option<&Actor>) -> Permissions {
         let now = self.now();
-        self.consensus.with_state(|state| state.rights(actor, now))
+        self.consensus.with_state(|state| state.permissions(actor, now))
     }
 
     /// Rejects an action before it is proposed if the caller lacks permission. The check is
@@ -556,7 +556,7 @@ impl Manager {
             let now = self.now();
             // This check can be slow, so use a view: locking the state would block new entries.
             let state = self.consensus.view().state;
-            state.authorize(&state.rights(actor, now), action, now)
+            state.authorize(&state.permissions(actor, now), action, now)
         };
         if context.actor.is_none() || authorize().is_ok() {
             return Ok(());

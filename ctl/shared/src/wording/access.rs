@@ -2,7 +2,7 @@
 
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::{
-    AccessRequest, Effect, RightHolder, Sample, Subject, TransferEffect, TransferPlan,
+    AccessRequest, Effect, PermissionHolder, Sample, Subject, TransferEffect, TransferPlan,
 };
 
 /// Returns an identity's status. The status is empty for a group, and for an identity whose details
@@ -27,7 +27,7 @@ pub fn status(subject: &Subject, now_ns: i64) -> String {
 }
 
 /// Describes how an identity came to have a permission.
-pub fn via(holder: &RightHolder) -> String {
+pub fn via(holder: &PermissionHolder) -> String {
     let source = match &holder.binding {
         Some(binding) if binding.subject != holder.subject => format!("group {}", binding.subject),
         _ => "own binding".to_owned(),

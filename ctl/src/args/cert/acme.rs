@@ -10,7 +10,7 @@ pub(crate) enum AcmeCommand {
     /// Create a key that ACME clients can register with
     #[command(
         after_help = "Accounts get the names that both the key and its profile allow, without challenges. They\n\
-        keep working until the key, or the login, token or right that created it, is removed.\n\n\
+        keep working until the key, or the login, token or permission that created it, is removed.\n\n\
         Example:\n  coffer cert acme create --profile shop --dns www.shop.example"
     )]
     Create(CreateAcmeKeyArgs),

@@ -7,8 +7,8 @@ use coffer_shared::wording::access::{status, via};
 use serde_json::{Value, json};
 
 use super::display;
-use crate::args::{ListArgs, RightArgs};
-use crate::client::{Client, Labels, RightHolder, Subject};
+use crate::args::{ListArgs, PermissionArgs};
+use crate::client::{Client, Labels, PermissionHolder, Subject};
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::InspectFormat;
@@ -104,10 +104,14 @@ fn document(subject: &Subject, subjects: &[Subject]) -> Value {
 }
 
 /// Lists the identities and groups that have a permission.
-pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Result<(), Failure> {
+pub(super) async fn who(
+    host: &Host,
+    permission: &PermissionArgs,
+    args: &ListArgs,
+) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let WhoResponse { holders, is_truncated, followers } =
-        Client::connect(host).await?.who(right.parts()).await?;
+        Client::connect(host).await?.who(permission.parts()).await?;
     let rows = holders.into_iter().map(holder_row).collect();
     Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
     if format == Format::Table {
@@ -125,7 +129,7 @@ pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Resu
     Ok(())
 }
 
-fn holder_row(holder: RightHolder) -> Row {
+fn holder_row(holder: PermissionHolder) -> Row {
     let source = via(&holder);
     let binding = holder.binding.unwrap_or_default();
     let cells = vec![

@@ -44,11 +44,11 @@ pub(super) fn show(format: JsonArgs) -> std::io::Result<()> {
 }
 
 fn to_json(role: Role) -> Value {
-    let rights = Kind::ALL.iter().map(|kind| {
+    let permissions = Kind::ALL.iter().map(|kind| {
         let verbs = Verb::ALL.iter().filter(|verb| role.allows(**verb, *kind));
         (kind.as_str(), verbs.map(|verb| verb.as_str()).collect::<Value>())
     });
-    json!({ "Role": role.to_string(), "Rights": rights.collect::<Value>() })
+    json!({ "Role": role.to_string(), "Permissions": permissions.collect::<Value>() })
 }
 
 fn cell(role: Role, kind: Kind) -> String {

@@ -84,7 +84,7 @@ async fn add(
     };
     let existing =
         client.subjects().await?.into_iter().find(|subject| subject.name == name.as_str());
-    let shared_note = existing.as_ref().map(shared_rights);
+    let shared_note = existing.as_ref().map(shared_permissions);
 
     let added = client.call(api::access::ADD_LOGIN, login).await?;
     let Some(binding) = binding else {
@@ -101,7 +101,7 @@ async fn add(
 
 /// Describes an existing identity's logins and roles. All logins of an identity have the same
 /// permissions, so a pipeline that needs different ones should use a separate identity.
-fn shared_rights(subject: &Subject) -> String {
+fn shared_permissions(subject: &Subject) -> String {
     let logins = subject.logins.iter().map(|login| format!("logs in with {login}"));
     let tokens = subject.tokens.iter().map(|token| format!("logs in with token {}", token.id));
     let roles =
@@ -119,7 +119,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?
         .with_renewals(args.renewable);
     let until = super::resolve_expiry(host, args.end).await?.unwrap_or(0);
-    let (added, rights) =
+    let (added, permissions) =
         add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
 
     let ProgramArgs { name, names, role, .. } = &args.program;
@@ -154,7 +154,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     };
     let job = job_instructions(&added, issuer.kind, &login, name.as_str(), &command);
     Ok(out::line(format_args!(
-        "{name} logs in with: {login}\nThe issuer is {}{trust_note}.\n{rights}\n\n{job}",
+        "{name} logs in with: {login}\nThe issuer is {}{trust_note}.\n{permissions}\n\n{job}",
         issuer.url
     ))?)
 }
@@ -248,7 +248,7 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
         .map_or(0, |end| if end == 0 { i64::MAX } else { end });
     let from = args.from.iter().map(ToString::to_string).collect();
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
-    let (added, rights) = add(host, &args.program, 0, method).await?;
+    let (added, permissions) = add(host, &args.program, 0, method).await?;
 
     let secret = Zeroizing::new(added.token_secret);
     let token = added.token.unwrap_or_default();
@@ -270,7 +270,7 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
         line => format!("The program logs in with:\n\n    coffer login {line} --token-file FILE"),
     };
     Ok(out::line(format_args!(
-        "This token is shown only once. Save it in a file that only the program can read:\n\n    {}\n\n{usage}\n\nIt expires at {}. To revoke it sooner: coffer access token rm {}\n{rights}",
+        "This token is shown only once. Save it in a file that only the program can read:\n\n    {}\n\n{usage}\n\nIt expires at {}. To revoke it sooner: coffer access token rm {}\n{permissions}",
         secret.as_str(),
         human::rfc3339_seconds(token.until),
         token.id

@@ -52,16 +52,16 @@ fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
     let limits = if caller.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
 
     format!(
-        "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRights:    {}\nLimits:    {}",
+        "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRoles:     {}\nLimits:    {}",
         with_expiry(&identity, caller.identity_until),
         with_expiry(&caller.login, caller.session_until),
         caller.cluster_id,
-        rights(caller).join(NEXT_LINE),
+        permissions(caller).join(NEXT_LINE),
         limits.join(NEXT_LINE)
     )
 }
 
-fn rights(caller: &WhoAmIResponse) -> Vec<String> {
+fn permissions(caller: &WhoAmIResponse) -> Vec<String> {
     if caller.is_root {
         return vec!["all (root has full access on a manager)".to_owned()];
     }
@@ -97,14 +97,14 @@ fn caller_to_json(caller: &WhoAmIResponse, context: &str) -> Value {
 /// Prints `yes` or `no`, and sets the exit code to match.
 pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let response = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
+    let response = client.can_i(args.permission.parts(), args.subject.as_ref()).await?;
 
     let subject = match &args.subject {
         Some(subject) => subject.to_string(),
         None if response.allowed || !args.explain => String::new(),
         None => client.who_am_i().await?.identity,
     };
-    let reason = args.explain.then(|| explanation(&response, args.right.parts(), &subject));
+    let reason = args.explain.then(|| explanation(&response, args.permission.parts(), &subject));
 
     // Use `out::progress`, which ignores a closed pipe, so that the exit code always reflects the
     // result.

@@ -81,7 +81,7 @@ pub(super) async fn import(
 
     let client = Client::connect(host).await?;
     let mut volume = AppVolume::find(&client, args, &project).await?;
-    volume.require_rights(&client, folder).await?;
+    volume.require_permissions(&client, folder).await?;
     volume.place(host, &client, args).await?;
 
     let choices = choose(args, &project)?;

@@ -94,7 +94,7 @@ fn every_call_requires_login_and_permission() {
     for (_, _, path, rule) in CALLS {
         let expected = match rule {
             CallRule::Login => Code::Internal,
-            CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
+            CallRule::Admin(_) | CallRule::Permission(..) | CallRule::Authenticated => {
                 Code::Unauthenticated
             }
             _ => Code::PermissionDenied,
@@ -107,14 +107,14 @@ fn every_call_requires_login_and_permission() {
     }
     for (role, names) in Role::ALL.iter().flat_map(|role| [(role, "*"), (role, "shop-*")]) {
         as_root(&node, &format!("access grant pat {role} {names}"));
-        let has_right = |verb, kind: Kind| {
+        let has_permission = |verb, kind: Kind| {
             role.allows(verb, kind) && (kind.has_names() || verb == Verb::See || names == "*")
         };
         for (_, _, path, rule) in CALLS {
             let is_allowed = match *rule {
                 CallRule::Login | CallRule::Authenticated => true,
-                CallRule::Right(verb, kind) => has_right(verb, kind),
-                CallRule::Admin(_) => has_right(Verb::Write, Kind::Cluster),
+                CallRule::Permission(verb, kind) => has_permission(verb, kind),
+                CallRule::Admin(_) => has_permission(Verb::Write, Kind::Cluster),
                 _ => false,
             };
             let expected = if is_allowed { Code::Internal } else { Code::PermissionDenied };

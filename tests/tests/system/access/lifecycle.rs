@@ -71,7 +71,7 @@ fn local_group_access_can_be_replaced_with_an_identity() {
     assert_eq!(member.coffer(&["secret", "read", "bank-db"]).assert_ok(), "bank");
     assert_refused(
         member.coffer(&["access", "grant", "local:coffer", "admin", "*"]),
-        "may not change rights",
+        "may not change permissions",
     );
     for role in ["developer", "operator"] {
         as_root(&node, &format!("access revoke local:coffer {role} *"));

@@ -14,7 +14,7 @@ use crate::access::people::{
 };
 
 const NAMES: &str = "secret ls --format {{.Name}}";
-/// Every refusal for lack of a right has one of these phrases.
+/// Every refusal for lack of a permission has one of these phrases.
 const DENIALS: [&str; 3] = [" may ", "only root", "not visible to"];
 
 /// The people in the scenario. Dana calls the leader, and everyone else calls the follower.
@@ -60,11 +60,11 @@ fn team_members_can_do_only_what_their_roles_allow() {
         "{output}"
     );
 
-    team.nobody_has_a_right_before_it_is_granted();
+    team.nobody_has_a_permission_before_it_is_granted();
     team.lead_grants_only_within_the_shop();
     team.a_developer_works_in_the_shop();
     team.developer_cannot_see_outside_the_shop();
-    team.dockers_client_has_the_same_rights();
+    team.dockers_client_has_the_same_permissions();
     team.the_auditor_sees_everything_but_values();
     team.suspension_takes_effect_immediately();
     team.revocation_applies_on_every_manager();
@@ -81,7 +81,7 @@ fn assert_all_refused(lines: &[&str], run: impl Fn(&str) -> Run) {
 }
 
 impl Team<'_> {
-    fn nobody_has_a_right_before_it_is_granted(&self) {
+    fn nobody_has_a_permission_before_it_is_granted(&self) {
         assert_eq!(self.dana.coffer(NAMES).stdout, "");
         assert_refused(self.dana.coffer("secret read shop-db"), "may not read any secret");
         let run = self.dana.coffer("can-i read secret/shop-db --explain");
@@ -179,7 +179,7 @@ impl Team<'_> {
         assert_all_refused(&lines, |line| self.omar.coffer_with_input(line, b"value"));
     }
 
-    fn dockers_client_has_the_same_rights(&self) {
+    fn dockers_client_has_the_same_permissions(&self) {
         let docker = |line: &str| self.omar.docker(line, b"by docker");
         docker("secret create shop-token -").assert_ok();
         assert_eq!(self.dana.coffer("secret read shop-token").assert_ok(), "by docker");

@@ -298,7 +298,7 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
-fn key_never_exceeds_the_rights_of_its_creator() {
+fn key_never_exceeds_the_permissions_of_its_creator() {
     with_server(|node, server, root_eab| {
         let pat = Person::new("pat").invited(node, "--role admin --names shop-*");
         let create = |flags: &str| pat.coffer(&format!("cert acme create {flags}"));

@@ -124,7 +124,7 @@ fn read_only_commands_support_json_output() {
     run_piped(&node, &format!("backup save -r {recipient} {backup}")).assert_ok();
     for (args, field) in [
         ("version", "/Server/Version"),
-        ("access roles", "/Rights/secret"),
+        ("access roles", "/Permissions/secret"),
         ("access export", "/Statements"),
         ("can-i read secret/db", "/Allowed"),
         ("audit checkpoint", "/Checkpoints/0"),

@@ -62,7 +62,7 @@ fn check_demotion(is_leader: bool, is_self_demotion: bool) {
 // Covers case 47 in docs/attacks.md.
 #[test]
 #[ignore = "slow: run .ci/run"]
-fn a_demoted_follower_loses_its_rights() {
+fn a_demoted_follower_loses_its_permissions() {
     check_demotion(false, false);
 }
 

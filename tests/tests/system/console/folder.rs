@@ -249,7 +249,7 @@ fn one_secret_gets_an_expiry_and_is_renamed_and_deleted() {
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
-fn buttons_match_the_users_rights() {
+fn buttons_match_the_users_permissions() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     import(&node, "prod/", "A=hush\nB=hush\nOLD=hush");

@@ -70,7 +70,7 @@ fn pages_list_every_entry_exactly_once() {
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
-fn folders_and_searches_respect_rights_through_a_follower() {
+fn folders_and_searches_respect_permissions_through_a_follower() {
     let nodes = serving_nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let [leader, follower] = &nodes;

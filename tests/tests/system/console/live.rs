@@ -36,7 +36,7 @@ fn expiring_secret(node: &Node, name: &str, days: u32) {
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
-fn overview_updates_within_rights_without_polling() {
+fn overview_updates_within_permissions_without_polling() {
     let [node, worker] = serving_nodes();
     let _daemons = (node.start_cluster(), worker.start());
     let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");

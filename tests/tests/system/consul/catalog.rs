@@ -38,7 +38,7 @@ fn tasks_are_listed_until_they_have_drained() {
     assert_eq!(admin.get(&format!("health/node/{node_id}")).expect(200), entry["Checks"]);
     let checks = admin.get("health/state/any");
     assert_eq!(checks.json[0]["ModifyIndex"], checks.index());
-    check_rights(&manager, &node_id);
+    check_permissions(&manager, &node_id);
 
     let before = admin.get("health/service/web");
     daemon.stop();
@@ -50,7 +50,7 @@ fn tasks_are_listed_until_they_have_drained() {
     check_drain(&manager, &admin);
 }
 
-fn check_rights(manager: &Node, node_id: &str) {
+fn check_permissions(manager: &Node, node_id: &str) {
     let tenant = consul_api::client_with_role(manager, "shop", "viewer", "shop-*");
     assert_eq!(tenant.get("catalog/services").expect(200), json!({}));
     tenant.get("health/service/web").assert_failed(403, "Permission denied");
@@ -60,7 +60,7 @@ fn check_rights(manager: &Node, node_id: &str) {
     let before = tenant.get("catalog/services").index();
     as_root(manager, "access grant shop auditor web");
     let index = tenant.get("health/service/WEB").index();
-    assert!(index > before, "a new right changes the lists");
+    assert!(index > before, "a new permission changes the lists");
     let mut watcher = tenant.connect().unwrap();
     watcher.start("GET", &format!("health/service/web?index={index}"), b"");
     as_root(manager, "access revoke shop auditor web");

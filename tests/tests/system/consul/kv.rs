@@ -105,7 +105,7 @@ fn folder_key_does_not_hide_its_folder(node: &Node, client: &Client) {
 }
 
 #[test]
-fn consul_keys_follow_rights_and_never_reach_secrets() {
+fn consul_keys_follow_permissions_and_never_reach_secrets() {
     let [node] = cluster::nodes();
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);

@@ -112,7 +112,7 @@ fn consul_port_needs_token_and_rejects_unsupported_features() {
 
 #[test]
 #[ignore = "slow: run .ci/run"]
-fn blocking_queries_outlive_the_leader_but_not_their_rights() {
+fn blocking_queries_outlive_the_leader_but_not_their_permissions() {
     let nodes = cluster::nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let admin = consul_api::enable(&nodes[0]);

@@ -1,4 +1,4 @@
-//! Tests registration through Consul's API: rights, ownership, TTL checks and probes.
+//! Tests registration through Consul's API: permissions, ownership, TTL checks and probes.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -67,7 +67,7 @@ fn instances_belong_to_the_identity_that_registered_them() {
 
     assert_succeeded(&register(&shop, &definition("shop-last")));
     as_root(&node, "access revoke shop registrar shop-*");
-    wait_until("the instance is removed with the right", || count(&admin, "shop-last") == 0);
+    wait_until("the instance is removed with the permission", || count(&admin, "shop-last") == 0);
     wait_until("both changes are audited", || {
         let details = as_root(&node, "audit --format {{.Detail}}");
         details.matches("registered instance of shop-last").count() == 2

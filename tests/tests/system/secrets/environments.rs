@@ -256,7 +256,7 @@ fn quoted_values_survive_an_edit_and_an_export() {
 }
 
 #[test]
-fn diff_needs_the_right_to_read_only_for_values() {
+fn diff_needs_the_permission_to_read_only_for_values() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     import(&node, "staging/", "A=1\nB=hunter2\nC=3");

@@ -1,4 +1,4 @@
-//! Tests path names: listing, rights, delivery and the commands that parse or print names.
+//! Tests path names: listing, permissions, delivery and the commands that parse or print names.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -31,7 +31,7 @@ fn assert_fails(run: &Run, text: &str) {
 }
 
 #[test]
-fn prefixes_and_rights_select_subtrees() {
+fn prefixes_and_permissions_select_subtrees() {
     let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     create(&node, &["a-1", "a-2/x", "a-3", "p/s", "p/s/db", "p/s/x/y", "p/st/db", "P/s/db"]);

@@ -225,7 +225,7 @@ fn failed_canary_halts_the_schedule_for_an_operator() {
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
-fn schedule_needs_its_authors_rights_and_hides_names() {
+fn schedule_needs_its_authors_permissions_and_hides_names() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     schedule_with_job(&node, "");
@@ -248,7 +248,7 @@ fn schedule_needs_its_authors_rights_and_hides_names() {
     assert_eq!(rotation(&node, "Author"), "pat");
     as_root(&node, "access revoke pat admin db");
     as_root(&node, "secret rotate db --generate");
-    wait_for_field(&node, "Trouble", "no longer has the rights");
+    wait_for_field(&node, "Trouble", "no longer has the permissions");
     assert_eq!(as_root(&node, "secret versions -q db"), "1");
     assert!(!pat.coffer("status").assert_ok().contains("needs attention"));
     as_root(&node, "secret update db --rotate-every 1d");

@@ -26,7 +26,7 @@ const ENDPOINTS: [(&str, &str, bool); 14] = [
 ];
 
 #[test]
-fn every_endpoint_of_a_secret_checks_the_same_rights() {
+fn every_endpoint_of_a_secret_checks_the_same_permissions() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let root = Client::socket(&node);

@@ -17,7 +17,7 @@ use crate::certs::shell::Shell;
 const SUBJECT: &str = "system:serviceaccount:shop:app";
 const UID: &str = "5f1c0a52-7d0e-4b0f-9a55-2f6e1d3c8b47";
 
-/// OpenBao's equivalent of the rights that `create_app` grants.
+/// OpenBao's equivalent of the permissions that `create_app` grants.
 const POLICY: &str = r#"
 path "secret/+/app/*" { capabilities = ["create", "read", "update", "delete", "list"] }
 path "pki_int/sign/*" { capabilities = ["update"] }

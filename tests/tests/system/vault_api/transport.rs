@@ -32,7 +32,7 @@ fn read_counts(node: &Node, caller: &str) -> Vec<u64> {
 }
 
 #[test]
-fn token_replaces_the_rights_of_the_connection() {
+fn token_replaces_the_permissions_of_the_connection() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
     let app = reader(&node);
@@ -176,7 +176,7 @@ fn follower_never_checks_tokens_against_stale_state() {
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
-fn repeats_are_free_but_need_the_right_to_read() {
+fn repeats_are_free_but_need_the_permission_to_read() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
     node.create_secret("shop-db", b"value");

@@ -302,7 +302,7 @@ fn files_with_their_own_mode_are_not_variables() {
 
 #[test]
 #[ignore = "needs root: run .ci/run"]
-fn following_needs_a_lasting_right_to_the_whole_folder() {
+fn following_needs_a_lasting_permission_to_the_whole_folder() {
     needs::root();
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();

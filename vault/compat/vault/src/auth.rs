@@ -111,7 +111,10 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     let ApiRequest { channel, mut body, .. } = request;
     body.refuse(&["no_parent", "id", "entity_alias", "role_name"], CREATE_HINT)?;
-    body.refuse(&["no_default_policy", "bound_cidrs"], "a child token has its parent's rights")?;
+    body.refuse(
+        &["no_default_policy", "bound_cidrs"],
+        "a child token has its parent's permissions",
+    )?;
     body.refuse(&["num_uses", "period"], "set \"ttl\" and \"explicit_max_ttl\" instead")?;
     if !matches!(body.take_or_default::<String>("type")?.as_str(), "" | "service") {
         return Err(Failure::unsupported("batch tokens", "leave out \"type\""));

@@ -1,4 +1,4 @@
-//! `sys/capabilities-self`, which describes the caller's rights in Vault's terms.
+//! `sys/capabilities-self`, which describes the caller's permissions in Vault's terms.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> 
 async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>, Status> {
     let route = Route::of(path);
     let mut list = Vec::new();
-    let (kind, name, verbs) = rights(route).unwrap_or_default();
+    let (kind, name, verbs) = permissions(route).unwrap_or_default();
     for (verb, granted) in verbs {
         let verb = (*verb).to_owned();
         let kind = kind.to_owned();
@@ -70,7 +70,7 @@ async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>
 }
 
 /// Returns the kind and name of the object that a route acts on, and the verbs that apply.
-fn rights(route: Route<'_>) -> Option<(&'static str, String, Verbs)> {
+fn permissions(route: Route<'_>) -> Option<(&'static str, String, Verbs)> {
     if let Route::Sign(role) | Route::Issue(role) = route {
         return Some(("cert", role.to_owned(), &[("use", &["update"])]));
     }

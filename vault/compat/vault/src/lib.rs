@@ -58,7 +58,7 @@ pub fn is_public(path: &str) -> bool {
 /// Removes both token headers and returns the token.
 ///
 /// A malformed credential is returned too, so that the request is rejected instead of being served
-/// with the rights of its connection.
+/// with the permissions of its connection.
 pub fn take_token(headers: &mut HeaderMap) -> Option<Zeroizing<String>> {
     let [vault_header, authorization] = ["x-vault-token", "authorization"].map(|name| {
         let is_ambiguous =

@@ -1,16 +1,16 @@
 //! The rules for access requests. Approving a request creates a time-limited grant, so the approver
-//! needs the same rights as for creating that grant directly. This module adds two checks: the
+//! needs the same permissions as for creating that grant directly. This module adds two checks: the
 //! approver must not be the requester, and the grant must match the request.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
 use super::identity::{Binding, Identity, Login};
 use super::names::SubjectName;
+use super::permissions::{Permissions, RequiredPermission};
 use super::policy::Policy;
 use super::policy_change::PolicyChange;
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::request::{AccessRequest, Decision, RequestChange, RequestedGrant, Verdict};
-use super::rights::{RequiredRight, Rights};
 use super::role::{Kind, Verb};
 use crate::audit::attribution::Note;
 use crate::id::ObjectId;
@@ -21,8 +21,8 @@ use crate::limits::{
 use crate::time::Timestamp;
 
 impl RequestedGrant {
-    fn is_within(&self, rights: &Rights, now: Timestamp) -> bool {
-        rights.binding_for(&RequiredRight::to_grant(&self.binding(now))).is_some()
+    fn is_within(&self, permissions: &Permissions, now: Timestamp) -> bool {
+        permissions.binding_for(&RequiredPermission::to_grant(&self.binding(now))).is_some()
     }
 }
 
@@ -41,14 +41,15 @@ impl Policy {
     /// caller can see its own requests, and requests for any names on which it may view bindings.
     pub fn requests_for<'a>(
         &'a self,
-        rights: &'a Rights,
+        permissions: &'a Permissions,
         after: Option<ObjectId>,
         now: Timestamp,
     ) -> impl Iterator<Item = &'a AccessRequest> {
         let remaining = self.requests.range((after.map_or(Unbounded, Excluded), Unbounded));
         remaining.map(|(_, request)| request).filter(move |request| {
-            let is_visible = rights.identity().is_some_and(|caller| caller.id == request.requester)
-                || rights.may(Verb::See, Kind::Access, request.grant.names.as_str());
+            let is_visible =
+                permissions.identity().is_some_and(|caller| caller.id == request.requester)
+                    || permissions.may(Verb::See, Kind::Access, request.grant.names.as_str());
             is_visible && self.requester(request, now).is_some()
         })
     }
@@ -60,7 +61,7 @@ impl Policy {
         now: Timestamp,
         limit: usize,
     ) -> Vec<SubjectName> {
-        let required = RequiredRight::to_grant(&requested.binding(now));
+        let required = RequiredPermission::to_grant(&requested.binding(now));
         let holders = self.holders(&required, now).map(|holder| holder.subject);
         holders
             .filter(|name| !name.is_built_in() && *name != requested.subject)
@@ -83,37 +84,37 @@ impl Policy {
         Ok(next)
     }
 
-    pub(super) fn rights_for_request(
+    pub(super) fn permissions_for_request(
         &self,
         change: &RequestChange,
         now: Timestamp,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         let RequestChange::Close(id, decision) = change else { return Vec::new() };
         let Some(request) = self.requests.get(id) else { return Vec::new() };
         let binding = request.grant.binding(now);
         match decision.verdict {
-            Verdict::Approved => self.required_rights(&PolicyChange::Grant(binding), now),
-            Verdict::Denied => self.required_rights(&PolicyChange::Revoke(binding), now),
+            Verdict::Approved => self.required_permissions(&PolicyChange::Grant(binding), now),
+            Verdict::Denied => self.required_permissions(&PolicyChange::Revoke(binding), now),
             Verdict::Withdrawn => Vec::new(),
         }
     }
 
     /// Checks that this caller is the right person to open or close a request. For example, callers
-    /// cannot approve their own requests. These checks do not depend on rights, so they also apply
+    /// cannot approve their own requests. These checks do not depend on permissions, so they also apply
     /// to root.
     pub(crate) fn require_permitted_caller(
         &self,
         change: &RequestChange,
-        rights: &Rights,
+        permissions: &Permissions,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        rights.require_login()?;
-        let caller = rights.identity().map(|identity| &identity.name);
+        permissions.require_login()?;
+        let caller = permissions.identity().map(|identity| &identity.name);
         let (id, decision) = match change {
             RequestChange::Open(_, requested) if caller != Some(&requested.subject) => {
                 return denied("only an identity can request a role, and only for itself");
             }
-            RequestChange::Open(_, requested) if requested.is_within(rights, now) => {
+            RequestChange::Open(_, requested) if requested.is_within(permissions, now) => {
                 let grant = requested.as_grant();
                 return denied(&format!(
                     "you do not need approval for this. Run: coffer access grant {grant}"
@@ -123,7 +124,7 @@ impl Policy {
             RequestChange::Close(id, decision) => (id, decision),
         };
 
-        let mut visible = self.requests_for(rights, None, now);
+        let mut visible = self.requests_for(permissions, None, now);
         let requested =
             &visible.find(|request| request.id == *id).ok_or_else(|| request_not_found(*id))?.grant;
         let subject = &requested.subject;
@@ -247,17 +248,18 @@ impl Policy {
 
     /// Returns whether the identity could grant the requested role itself, using any of its logins.
     /// If it could not, it also cannot approve its own request by adding a login to another
-    /// identity, because adding a login requires all of that identity's rights.
+    /// identity, because adding a login requires all of that identity's permissions.
     fn could_grant(&self, identity: &Identity, requested: &RequestedGrant, now: Timestamp) -> bool {
         let users = identity.logins.iter().filter(|login| matches!(login, Login::User(..)));
-        let socket_rights = users.map(|user| self.rights_of_user(Some(user.clone()), now));
+        let socket_permissions =
+            users.map(|user| self.permissions_of_user(Some(user.clone()), now));
         // A session also has the groups that its identity provider reported.
-        let session_rights =
-            identity.sessions.iter().map(|session| self.rights_of_key(&session.key, now));
-        let mut all_rights = socket_rights
-            .chain(session_rights)
-            .chain([self.rights_of_subject(&identity.name, now)]);
-        all_rights.any(|rights| requested.is_within(&rights, now))
+        let session_permissions =
+            identity.sessions.iter().map(|session| self.permissions_of_key(&session.key, now));
+        let mut all_permissions = socket_permissions
+            .chain(session_permissions)
+            .chain([self.permissions_of_subject(&identity.name, now)]);
+        all_permissions.any(|permissions| requested.is_within(&permissions, now))
     }
 
     /// Returns the requesting identity, or `None` if the request has expired or the identity was

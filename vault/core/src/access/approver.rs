@@ -1,11 +1,11 @@
-//! Who approved something that gives access later, and which rights that person has now.
+//! Who approved something that gives access later, and which permissions that person has now.
 //!
 //! A followed folder, an automatic rollback, a schedule and a canary each store an [`Approver`], and
-//! ask [`Policy::rights_of_approver`] whenever they are about to act.
+//! ask [`Policy::permissions_of_approver`] whenever they are about to act.
 
 use std::fmt;
 
-use super::{Identity, Login, Policy, Rights, SOCKET_GROUP, SubjectName};
+use super::{Identity, Login, Permissions, Policy, SOCKET_GROUP, SubjectName};
 use crate::id::ObjectId;
 use crate::time::Timestamp;
 
@@ -42,7 +42,7 @@ impl fmt::Display for Approver {
     }
 }
 
-impl Rights {
+impl Permissions {
     /// Returns the caller as an approver, or `None` for root.
     pub(crate) fn approver(&self) -> Option<Approver> {
         let name = SubjectName::parse(self.subjects().next()?).ok()?;
@@ -65,20 +65,24 @@ impl Identity {
 }
 
 impl Policy {
-    /// Returns the rights that an approver has now. `None` stands for root.
-    pub fn rights_of_approver(&self, approver: Option<&Approver>, now: Timestamp) -> Rights {
-        let Some(Approver { name, id }) = approver else { return Rights::root() };
+    /// Returns the permissions that an approver has now. `None` stands for root.
+    pub fn permissions_of_approver(
+        &self,
+        approver: Option<&Approver>,
+        now: Timestamp,
+    ) -> Permissions {
+        let Some(Approver { name, id }) = approver else { return Permissions::root() };
 
         let identity = self.identity(name.as_str());
         if id.is_some() && *id != identity.map(|identity| identity.id) {
-            return Rights::default();
+            return Permissions::default();
         }
 
-        let mut rights = self.rights_of_subject(name, now);
+        let mut permissions = self.permissions_of_subject(name, now);
         if let Some(identity) = identity.filter(|identity| identity.is_active(now)) {
             let bindings = identity.login_groups().filter_map(|name| self.shared_bindings_of(name));
-            rights.bindings.extend(bindings);
+            permissions.bindings.extend(bindings);
         }
-        rights
+        permissions
     }
 }

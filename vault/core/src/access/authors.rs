@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::RequiredRight;
+use super::RequiredPermission;
 use super::{
-    AccessRequest, Binding, CodeDigest, Credential, FOREVER, Identity, Login, Names, Policy,
-    PolicyChange, RequestChange, Rights, Role, SubjectName, Verdict,
+    AccessRequest, Binding, CodeDigest, Credential, FOREVER, Identity, Login, Names, Permissions,
+    Policy, PolicyChange, RequestChange, Role, SubjectName, Verdict,
 };
 use crate::limits::{AUTHORS_MAX, SPONSORS_MAX};
 use crate::time::Timestamp;
@@ -100,16 +100,16 @@ impl Policy {
     /// come first, so that a long chain of puppets cannot push out its origin.
     pub(crate) fn sponsors_of(
         &self,
-        rights: &Rights,
-        needs: &[RequiredRight],
+        permissions: &Permissions,
+        needs: &[RequiredPermission],
     ) -> Arc<[SubjectName]> {
         // A lead can give a binding to anyone, and must not become the sponsor of all their work.
-        let useful = rights.bindings().filter(|binding| {
+        let useful = permissions.bindings().filter(|binding| {
             needs.iter().any(|need| binding.allows(need.verb, need.kind, &need.name))
         });
         let granters =
             useful.filter_map(|binding| self.author_of(&binding.subject, &binding.into()));
-        let all = rights
+        let all = permissions
             .subjects()
             .filter_map(|subject| self.authors.get(subject))
             .flat_map(|authors| authors.values());
@@ -119,15 +119,15 @@ impl Policy {
         names.filter(|name| seen.insert(*name)).take(SPONSORS_MAX).cloned().collect()
     }
 
-    /// Returns whether a caller would have these rights without anything that `other` gave it.
+    /// Returns whether a caller would have these permissions without anything that `other` gave it.
     pub(crate) fn is_independent_of(
         &self,
         other: &SubjectName,
-        rights: &Rights,
-        needs: &[RequiredRight],
+        permissions: &Permissions,
+        needs: &[RequiredPermission],
     ) -> bool {
         // Anyone may be behind a built-in group.
-        let Some(caller) = rights.identity().filter(|caller| caller.name != *other) else {
+        let Some(caller) = permissions.identity().filter(|caller| caller.name != *other) else {
             return false;
         };
 
@@ -141,7 +141,7 @@ impl Policy {
                 && self.delegation_expiry(&caller.name, delegation).is_some()
         });
 
-        let independent = rights.bindings().filter(|binding| {
+        let independent = permissions.bindings().filter(|binding| {
             !is_given(&binding.subject, Delegation::from(*binding))
                 && !is_given(&caller.name, Delegation::Group(binding.subject.clone()))
         });

@@ -1,29 +1,29 @@
 //! Applies the changes from a policy file as a single Raft entry. Each change requires the same
-//! rights as it would on its own, and all are checked against the rights the caller had before the
+//! permissions as it would on its own, and all are checked against the permissions the caller had before the
 //! batch. A caller therefore cannot be locked out halfway through, or use an earlier change in the
-//! batch to gain more rights.
+//! batch to gain more permissions.
 
 use std::fmt;
 
 use super::identity::{FOREVER, Identity};
 use super::names::SubjectName;
+use super::permissions::RequiredPermission;
 use super::policy::Policy;
 use super::policy_change::{Batch, IdentityChange, PolicyChange};
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::request::{RequestChange, Verdict};
-use super::rights::RequiredRight;
 use super::role::{Kind, Verb};
 use crate::limits::{GROUPS_MAX, IDENTITIES_MAX};
 use crate::time::Timestamp;
 
 impl Policy {
-    /// Returns the index of the Raft entry that last changed rights or logins, or 0 if there is
+    /// Returns the index of the Raft entry that last changed permissions or logins, or 0 if there is
     /// none. Changes to sessions and to open access requests do not advance this index.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Records the index of the entry that last changed rights or logins.
+    /// Records the index of the entry that last changed permissions or logins.
     pub fn set_index(&mut self, index: u64) {
         self.index = index;
     }
@@ -39,14 +39,18 @@ impl Policy {
         )))
     }
 
-    /// Returns the rights that a batch requires. Each change is evaluated against the policy that
-    /// the earlier changes produce. For example, adding a group member requires the rights that the
+    /// Returns the permissions that a batch requires. Each change is evaluated against the policy that
+    /// the earlier changes produce. For example, adding a group member requires the permissions that the
     /// group has at that point in the batch.
-    pub(super) fn rights_for_batch(&self, batch: &Batch, now: Timestamp) -> Vec<RequiredRight> {
+    pub(super) fn permissions_for_batch(
+        &self,
+        batch: &Batch,
+        now: Timestamp,
+    ) -> Vec<RequiredPermission> {
         let mut policy = self.clone();
         let mut required = Vec::new();
         for step in &batch.steps {
-            required.extend(policy.rights_for_batch_step(step, now));
+            required.extend(policy.permissions_for_batch_step(step, now));
             // Stop at the first error, because it will cause the whole batch to be rejected.
             if policy.apply_in_batch(step, now).is_err() {
                 break;
@@ -55,15 +59,15 @@ impl Policy {
         required
     }
 
-    pub(crate) fn rights_for_batch_step(
+    pub(crate) fn permissions_for_batch_step(
         &self,
         step: &PolicyChange,
         now: Timestamp,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         if step.is_allowed_in_file() {
-            self.required_rights(step, now)
+            self.required_permissions(step, now)
         } else {
-            vec![RequiredRight::on_all(Verb::Write, Kind::Access)]
+            vec![RequiredPermission::on_all(Verb::Write, Kind::Access)]
         }
     }
 

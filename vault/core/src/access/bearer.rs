@@ -11,10 +11,10 @@ use coffer_pki::access_token::AccessToken;
 use coffer_pki::public::KeyDigest;
 
 use super::identity::{FOREVER, Identity, Session, SessionOrigin, session_id};
+use super::permissions::Permissions;
 use super::policy::{Credential, Policy};
 use super::policy_change::{IdentityChange, PolicyChange};
 use super::refusal::{AccessRefusal, RefusalKind};
-use super::rights::Rights;
 use super::token::TokenDigest;
 use crate::limits::{PROGRAM_SESSION_NS, SESSION_NS};
 use crate::time::Timestamp;
@@ -116,15 +116,15 @@ impl Session {
     }
 }
 
-impl Rights {
-    /// Returns the names that represent these rights in Vault's lists of policies.
+impl Permissions {
+    /// Returns the names that represent these permissions in Vault's lists of policies.
     pub fn policies(&self) -> Vec<String> {
         let identity = self.subjects().next().or_else(|| self.is_root().then_some("root"));
         [DEFAULT_POLICY].into_iter().chain(identity).map(str::to_owned).collect()
     }
 
-    /// Rejects a list of policies for a child session unless it asks for exactly these rights.
-    /// Ignoring the list would give the child more rights than its creator intended.
+    /// Rejects a list of policies for a child session unless it asks for exactly these permissions.
+    /// Ignoring the list would give the child more permissions than its creator intended.
     pub fn require_same_policies(&self, requested: &[String]) -> Result<(), AccessRefusal> {
         let policies = self.policies();
         let has_identity = policies.last().is_some_and(|name| requested.contains(name));
@@ -134,7 +134,7 @@ impl Rights {
             return Ok(());
         }
         Err(RefusalKind::Invalid.with_message(
-            "a child token has exactly its parent's rights, so 'policies' cannot change them. For a token with other rights, run: coffer access token create NAME --role ROLE --names NAMES",
+            "a child token has exactly its parent's permissions, so 'policies' cannot change them. For a token with other permissions, run: coffer access token create NAME --role ROLE --names NAMES",
         ))
     }
 }

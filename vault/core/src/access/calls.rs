@@ -1,6 +1,6 @@
 //! A single table of every API call and the kinds of caller that may make it.
 //!
-//! For users, the table gives only the minimum right that a call requires. Access to specific names
+//! For users, the table gives only the minimum permission that a call requires. Access to specific names
 //! is checked later, against the command or the results.
 
 use super::role::Kind::{Access, Audit, Cert, Cluster, Config, Node, Secret, Service};
@@ -45,7 +45,7 @@ pub enum CallRule {
     /// local machine, and are needed when the daemon cannot read the bindings.
     Socket,
     /// Any caller that has this right on at least one name may make the call.
-    Right(Verb, Kind),
+    Permission(Verb, Kind),
     /// Any operator or logged-in user.
     Authenticated,
     /// Any remote client, even if it is not logged in. The handler checks its credentials.
@@ -115,146 +115,146 @@ macro_rules! calls {
 
 calls! {
     ClusterInit = 1, "/coffer.v1.Cluster/Init", CallRule::Socket;
-    ClusterInspect = 2, "/coffer.v1.Cluster/Inspect", CallRule::Right(See, Cluster);
-    ClusterJoinTokens = 3, "/coffer.v1.Cluster/JoinTokens", CallRule::Right(Write, Node);
-    ClusterRotateKeys = 4, "/coffer.v1.Cluster/RotateKeys", CallRule::Right(Write, Node);
-    ClusterKeyStatus = 5, "/coffer.v1.Cluster/KeyStatus", CallRule::Right(See, Cluster);
-    ClusterWatchKeys = 270, "/coffer.v1.Cluster/WatchKeys", CallRule::Right(See, Cluster);
+    ClusterInspect = 2, "/coffer.v1.Cluster/Inspect", CallRule::Permission(See, Cluster);
+    ClusterJoinTokens = 3, "/coffer.v1.Cluster/JoinTokens", CallRule::Permission(Write, Node);
+    ClusterRotateKeys = 4, "/coffer.v1.Cluster/RotateKeys", CallRule::Permission(Write, Node);
+    ClusterKeyStatus = 5, "/coffer.v1.Cluster/KeyStatus", CallRule::Permission(See, Cluster);
+    ClusterWatchKeys = 270, "/coffer.v1.Cluster/WatchKeys", CallRule::Permission(See, Cluster);
     ClusterJoin = 6, "/coffer.v1.Cluster/Join", OTHER_CLUSTER;
     ClusterLeave = 7, "/coffer.v1.Cluster/Leave", CallRule::Socket;
-    ClusterRotateToken = 8, "/coffer.v1.Cluster/RotateToken", CallRule::Right(Write, Node);
-    ClusterStatus = 9, "/coffer.v1.Cluster/Status", CallRule::Right(See, Cluster);
+    ClusterRotateToken = 8, "/coffer.v1.Cluster/RotateToken", CallRule::Permission(Write, Node);
+    ClusterStatus = 9, "/coffer.v1.Cluster/Status", CallRule::Permission(See, Cluster);
     ClusterTime = 480, "/coffer.v1.Cluster/Time", CallRule::Root("the cluster's time decides which credentials work");
     ClusterUpdate = 16, "/coffer.v1.Cluster/Update", SETTINGS;
-    ClusterApiPort = 475, "/coffer.v1.Cluster/ApiPort", CallRule::Right(See, Cluster);
+    ClusterApiPort = 475, "/coffer.v1.Cluster/ApiPort", CallRule::Permission(See, Cluster);
     ClusterUnlockKey = 17, "/coffer.v1.Cluster/UnlockKey", UNLOCK_KEY;
     ClusterActivateUnlockKey = 400, "/coffer.v1.Cluster/ActivateUnlockKey", UNLOCK_KEY;
     ClusterUnlock = 18, "/coffer.v1.Cluster/Unlock", CallRule::Socket;
-    ClusterAwaitLock = 19, "/coffer.v1.Cluster/AwaitLock", CallRule::Right(Write, Node);
-    NodesList = 10, "/coffer.v1.Nodes/List", CallRule::Right(See, Node);
-    NodesInspect = 11, "/coffer.v1.Nodes/Inspect", CallRule::Right(See, Node);
-    NodesUpdate = 12, "/coffer.v1.Nodes/Update", CallRule::Right(Write, Node);
-    NodesRemove = 13, "/coffer.v1.Nodes/Remove", CallRule::Right(Remove, Node);
-    NodesReenroll = 14, "/coffer.v1.Nodes/Reenroll", CallRule::Right(Write, Node);
-    NodesRenew = 410, "/coffer.v1.Nodes/Renew", CallRule::Right(Write, Node);
-    NodesConfirm = 52, "/coffer.v1.Nodes/Confirm", CallRule::Right(Write, Node);
-    SecretsCreate = 20, "/coffer.v1.Secrets/Create", CallRule::Right(Write, Secret);
-    SecretsList = 21, "/coffer.v1.Secrets/List", CallRule::Right(See, Secret);
-    SecretsInspect = 22, "/coffer.v1.Secrets/Inspect", CallRule::Right(See, Secret);
-    SecretsRemove = 23, "/coffer.v1.Secrets/Remove", CallRule::Right(Remove, Secret);
-    SecretsListDeleted = 530, "/coffer.v1.Secrets/ListDeleted", CallRule::Right(See, Secret);
-    SecretsUndelete = 531, "/coffer.v1.Secrets/Undelete", CallRule::Right(Write, Secret);
-    SecretsPurge = 532, "/coffer.v1.Secrets/Purge", CallRule::Right(Remove, Secret);
-    SecretsPlanTransfer = 533, "/coffer.v1.Secrets/PlanTransfer", CallRule::Right(Write, Secret);
-    SecretsRename = 534, "/coffer.v1.Secrets/Rename", CallRule::Right(Remove, Secret);
-    SecretsCopy = 535, "/coffer.v1.Secrets/Copy", CallRule::Right(Write, Secret);
-    SecretsSchedule = 600, "/coffer.v1.Secrets/Schedule", CallRule::Right(Write, Secret);
-    SecretsUnschedule = 601, "/coffer.v1.Secrets/Unschedule", CallRule::Right(Write, Secret);
-    SecretsStartRound = 602, "/coffer.v1.Secrets/StartRound", CallRule::Right(Write, Secret);
-    SecretsCancelRound = 603, "/coffer.v1.Secrets/CancelRound", CallRule::Right(Write, Secret);
-    SecretsRotate = 24, "/coffer.v1.Secrets/Rotate", CallRule::Right(Write, Secret);
-    SecretsActivate = 25, "/coffer.v1.Secrets/Activate", CallRule::Right(Write, Secret);
-    SecretsRollback = 26, "/coffer.v1.Secrets/Rollback", CallRule::Right(Write, Secret);
-    SecretsDestroy = 27, "/coffer.v1.Secrets/Destroy", CallRule::Right(Remove, Secret);
-    SecretsUpdate = 28, "/coffer.v1.Secrets/Update", CallRule::Right(Write, Secret);
-    SecretsRead = 29, "/coffer.v1.Secrets/Read", CallRule::Right(Read, Secret);
-    TokensCreate = 30, "/coffer.v1.Tokens/Create", CallRule::Right(Write, Node);
-    TokensList = 31, "/coffer.v1.Tokens/List", CallRule::Right(See, Cluster);
-    TokensRevoke = 32, "/coffer.v1.Tokens/Revoke", CallRule::Right(Write, Node);
-    NodeCertsLog = 33, "/coffer.v1.NodeCerts/Log", CallRule::Right(See, Cluster);
-    NodeCertsVerifyLog = 34, "/coffer.v1.NodeCerts/VerifyLog", CallRule::Right(See, Cluster);
-    NodeCertsCrl = 35, "/coffer.v1.NodeCerts/Crl", CallRule::Right(See, Cluster);
-    NodeCertsTimeline = 680, "/coffer.v1.NodeCerts/Timeline", CallRule::Right(See, Secret);
+    ClusterAwaitLock = 19, "/coffer.v1.Cluster/AwaitLock", CallRule::Permission(Write, Node);
+    NodesList = 10, "/coffer.v1.Nodes/List", CallRule::Permission(See, Node);
+    NodesInspect = 11, "/coffer.v1.Nodes/Inspect", CallRule::Permission(See, Node);
+    NodesUpdate = 12, "/coffer.v1.Nodes/Update", CallRule::Permission(Write, Node);
+    NodesRemove = 13, "/coffer.v1.Nodes/Remove", CallRule::Permission(Remove, Node);
+    NodesReenroll = 14, "/coffer.v1.Nodes/Reenroll", CallRule::Permission(Write, Node);
+    NodesRenew = 410, "/coffer.v1.Nodes/Renew", CallRule::Permission(Write, Node);
+    NodesConfirm = 52, "/coffer.v1.Nodes/Confirm", CallRule::Permission(Write, Node);
+    SecretsCreate = 20, "/coffer.v1.Secrets/Create", CallRule::Permission(Write, Secret);
+    SecretsList = 21, "/coffer.v1.Secrets/List", CallRule::Permission(See, Secret);
+    SecretsInspect = 22, "/coffer.v1.Secrets/Inspect", CallRule::Permission(See, Secret);
+    SecretsRemove = 23, "/coffer.v1.Secrets/Remove", CallRule::Permission(Remove, Secret);
+    SecretsListDeleted = 530, "/coffer.v1.Secrets/ListDeleted", CallRule::Permission(See, Secret);
+    SecretsUndelete = 531, "/coffer.v1.Secrets/Undelete", CallRule::Permission(Write, Secret);
+    SecretsPurge = 532, "/coffer.v1.Secrets/Purge", CallRule::Permission(Remove, Secret);
+    SecretsPlanTransfer = 533, "/coffer.v1.Secrets/PlanTransfer", CallRule::Permission(Write, Secret);
+    SecretsRename = 534, "/coffer.v1.Secrets/Rename", CallRule::Permission(Remove, Secret);
+    SecretsCopy = 535, "/coffer.v1.Secrets/Copy", CallRule::Permission(Write, Secret);
+    SecretsSchedule = 600, "/coffer.v1.Secrets/Schedule", CallRule::Permission(Write, Secret);
+    SecretsUnschedule = 601, "/coffer.v1.Secrets/Unschedule", CallRule::Permission(Write, Secret);
+    SecretsStartRound = 602, "/coffer.v1.Secrets/StartRound", CallRule::Permission(Write, Secret);
+    SecretsCancelRound = 603, "/coffer.v1.Secrets/CancelRound", CallRule::Permission(Write, Secret);
+    SecretsRotate = 24, "/coffer.v1.Secrets/Rotate", CallRule::Permission(Write, Secret);
+    SecretsActivate = 25, "/coffer.v1.Secrets/Activate", CallRule::Permission(Write, Secret);
+    SecretsRollback = 26, "/coffer.v1.Secrets/Rollback", CallRule::Permission(Write, Secret);
+    SecretsDestroy = 27, "/coffer.v1.Secrets/Destroy", CallRule::Permission(Remove, Secret);
+    SecretsUpdate = 28, "/coffer.v1.Secrets/Update", CallRule::Permission(Write, Secret);
+    SecretsRead = 29, "/coffer.v1.Secrets/Read", CallRule::Permission(Read, Secret);
+    TokensCreate = 30, "/coffer.v1.Tokens/Create", CallRule::Permission(Write, Node);
+    TokensList = 31, "/coffer.v1.Tokens/List", CallRule::Permission(See, Cluster);
+    TokensRevoke = 32, "/coffer.v1.Tokens/Revoke", CallRule::Permission(Write, Node);
+    NodeCertsLog = 33, "/coffer.v1.NodeCerts/Log", CallRule::Permission(See, Cluster);
+    NodeCertsVerifyLog = 34, "/coffer.v1.NodeCerts/VerifyLog", CallRule::Permission(See, Cluster);
+    NodeCertsCrl = 35, "/coffer.v1.NodeCerts/Crl", CallRule::Permission(See, Cluster);
+    NodeCertsTimeline = 680, "/coffer.v1.NodeCerts/Timeline", CallRule::Permission(See, Secret);
     RootsRotate = 36, "/coffer.v1.Roots/Rotate", ROOT_CERTIFICATE;
-    RootsStatus = 37, "/coffer.v1.Roots/Status", CallRule::Right(See, Cluster);
-    RootsWatch = 271, "/coffer.v1.Roots/Watch", CallRule::Right(See, Cluster);
+    RootsStatus = 37, "/coffer.v1.Roots/Status", CallRule::Permission(See, Cluster);
+    RootsWatch = 271, "/coffer.v1.Roots/Watch", CallRule::Permission(See, Cluster);
     RootsAbort = 38, "/coffer.v1.Roots/Abort", ROOT_CERTIFICATE;
     RootsSignBy = 39, "/coffer.v1.Roots/SignBy", ROOT_CERTIFICATE;
-    CertsSign = 420, "/coffer.v1.Certs/Sign", CallRule::Right(Use, Cert);
-    CertsList = 421, "/coffer.v1.Certs/List", CallRule::Right(See, Cert);
-    CertsInspect = 422, "/coffer.v1.Certs/Inspect", CallRule::Right(See, Cert);
-    CertsRevoke = 423, "/coffer.v1.Certs/Revoke", CallRule::Right(Remove, Cert);
-    CertsRenew = 424, "/coffer.v1.Certs/Renew", CallRule::Right(Write, Service);
-    CertsTasks = 425, "/coffer.v1.Certs/Tasks", CallRule::Right(See, Service);
-    CertProfilesPut = 426, "/coffer.v1.CertProfiles/Put", CallRule::Right(Write, Cert);
-    CertProfilesList = 427, "/coffer.v1.CertProfiles/List", CallRule::Right(See, Cert);
-    CertProfilesRemove = 428, "/coffer.v1.CertProfiles/Remove", CallRule::Right(Write, Cert);
+    CertsSign = 420, "/coffer.v1.Certs/Sign", CallRule::Permission(Use, Cert);
+    CertsList = 421, "/coffer.v1.Certs/List", CallRule::Permission(See, Cert);
+    CertsInspect = 422, "/coffer.v1.Certs/Inspect", CallRule::Permission(See, Cert);
+    CertsRevoke = 423, "/coffer.v1.Certs/Revoke", CallRule::Permission(Remove, Cert);
+    CertsRenew = 424, "/coffer.v1.Certs/Renew", CallRule::Permission(Write, Service);
+    CertsTasks = 425, "/coffer.v1.Certs/Tasks", CallRule::Permission(See, Service);
+    CertProfilesPut = 426, "/coffer.v1.CertProfiles/Put", CallRule::Permission(Write, Cert);
+    CertProfilesList = 427, "/coffer.v1.CertProfiles/List", CallRule::Permission(See, Cert);
+    CertProfilesRemove = 428, "/coffer.v1.CertProfiles/Remove", CallRule::Permission(Write, Cert);
     CertAuthorityRoots = 429, "/coffer.v1.CertAuthority/Roots", CallRule::Authenticated;
-    CertAuthorityStatus = 430, "/coffer.v1.CertAuthority/Status", CallRule::Right(See, Cert);
+    CertAuthorityStatus = 430, "/coffer.v1.CertAuthority/Status", CallRule::Permission(See, Cert);
     CertAuthorityRotate = 431, "/coffer.v1.CertAuthority/Rotate", WORKLOAD_CA;
     CertAuthorityRequest = 432, "/coffer.v1.CertAuthority/Request", WORKLOAD_CA;
     CertAuthorityImport = 433, "/coffer.v1.CertAuthority/Import", WORKLOAD_CA;
-    AcmeKeysCreate = 450, "/coffer.v1.AcmeKeys/Create", CallRule::Right(Use, Cert);
-    AcmeKeysList = 451, "/coffer.v1.AcmeKeys/List", CallRule::Right(See, Cert);
-    AcmeKeysRemove = 452, "/coffer.v1.AcmeKeys/Remove", CallRule::Right(Remove, Cert);
-    AcmeKeysResume = 456, "/coffer.v1.AcmeKeys/Resume", CallRule::Right(Write, Cert);
+    AcmeKeysCreate = 450, "/coffer.v1.AcmeKeys/Create", CallRule::Permission(Use, Cert);
+    AcmeKeysList = 451, "/coffer.v1.AcmeKeys/List", CallRule::Permission(See, Cert);
+    AcmeKeysRemove = 452, "/coffer.v1.AcmeKeys/Remove", CallRule::Permission(Remove, Cert);
+    AcmeKeysResume = 456, "/coffer.v1.AcmeKeys/Resume", CallRule::Permission(Write, Cert);
     AcmeNonce = 453, "/coffer.v1.Acme/Nonce", CallRule::Login;
     AcmeSubmit = 454, "/coffer.v1.Acme/Submit", CallRule::Login;
     AcmeRenewal = 455, "/coffer.v1.Acme/Renewal", CallRule::Login;
     ConsulStatusDescribe = 700, "/coffer.v1.ConsulStatus/Describe", CallRule::Authenticated;
     PublicHealth = 560, "/coffer.v1.Public/Health", CallRule::Login;
     PublicDownload = 561, "/coffer.v1.Public/Download", CallRule::Login;
-    KvGet = 500, "/coffer.v1.Kv/Get", CallRule::Right(Read, Secret);
-    KvPut = 501, "/coffer.v1.Kv/Put", CallRule::Right(Write, Secret);
-    KvMark = 502, "/coffer.v1.Kv/Mark", CallRule::Right(Remove, Secret);
-    KvInspect = 503, "/coffer.v1.Kv/Inspect", CallRule::Right(See, Secret);
-    KvConfigure = 504, "/coffer.v1.Kv/Configure", CallRule::Right(Write, Secret);
-    KvRemove = 505, "/coffer.v1.Kv/Remove", CallRule::Right(Remove, Secret);
-    KvList = 506, "/coffer.v1.Kv/List", CallRule::Right(See, Secret);
-    MountsList = 507, "/coffer.v1.Mounts/List", CallRule::Right(See, Secret);
-    MountsInspect = 508, "/coffer.v1.Mounts/Inspect", CallRule::Right(See, Secret);
-    MountsConfigure = 509, "/coffer.v1.Mounts/Configure", CallRule::Right(Write, Secret);
-    MountsRemove = 510, "/coffer.v1.Mounts/Remove", CallRule::Right(Remove, Secret);
-    ConsulKvGet = 710, "/coffer.v1.ConsulKv/Get", CallRule::Right(Read, Config);
-    ConsulKvList = 711, "/coffer.v1.ConsulKv/List", CallRule::Right(See, Config);
-    ConsulKvPut = 712, "/coffer.v1.ConsulKv/Put", CallRule::Right(Write, Config);
-    ConsulKvDelete = 713, "/coffer.v1.ConsulKv/Delete", CallRule::Right(Remove, Config);
-    ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Right(Write, Config);
-    ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Right(See, Config);
-    ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Right(See, Config);
-    ConfigsRemove = 43, "/coffer.v1.Configs/Remove", CallRule::Right(Remove, Config);
-    ConfigsRotate = 44, "/coffer.v1.Configs/Rotate", CallRule::Right(Write, Config);
-    ConfigsActivate = 45, "/coffer.v1.Configs/Activate", CallRule::Right(Write, Config);
-    ConfigsRollback = 46, "/coffer.v1.Configs/Rollback", CallRule::Right(Write, Config);
-    ConfigsDestroy = 47, "/coffer.v1.Configs/Destroy", CallRule::Right(Remove, Config);
-    ConfigsUpdate = 48, "/coffer.v1.Configs/Update", CallRule::Right(Write, Config);
-    RolloutsWatchSecret = 670, "/coffer.v1.Rollouts/WatchSecret", CallRule::Right(See, Secret);
-    RolloutsWatchConfig = 671, "/coffer.v1.Rollouts/WatchConfig", CallRule::Right(See, Config);
-    ServicesCreate = 60, "/coffer.v1.Services/CreateService", CallRule::Right(Write, Service);
-    ServicesList = 61, "/coffer.v1.Services/ListServices", CallRule::Right(See, Service);
-    ServicesInspect = 62, "/coffer.v1.Services/InspectService", CallRule::Right(See, Service);
-    ServicesTasks = 63, "/coffer.v1.Services/Tasks", CallRule::Right(See, Service);
-    CatalogServices = 720, "/coffer.v1.Catalog/Services", CallRule::Right(See, Service);
-    CatalogInstances = 721, "/coffer.v1.Catalog/Instances", CallRule::Right(See, Service);
-    CatalogNodes = 722, "/coffer.v1.Catalog/Nodes", CallRule::Right(See, Node);
-    ServicesWatch = 272, "/coffer.v1.Services/Watch", CallRule::Right(See, Service);
-    ServicesRemove = 64, "/coffer.v1.Services/Remove", CallRule::Right(Remove, Service);
-    ServicesLogs = 65, "/coffer.v1.Services/Logs", CallRule::Right(Read, Service);
-    ServicesAttach = 890, "/coffer.v1.Services/Attach", CallRule::Right(Read, Service);
-    ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", CallRule::Right(Write, Service);
-    ServicesRollback = 67, "/coffer.v1.Services/Rollback", CallRule::Right(Write, Service);
-    VolumesCreate = 800, "/coffer.v1.Volumes/CreateVolume", CallRule::Right(Write, Service);
-    VolumesUpdate = 801, "/coffer.v1.Volumes/UpdateVolume", CallRule::Right(Write, Service);
-    VolumesList = 802, "/coffer.v1.Volumes/ListVolumes", CallRule::Right(See, Service);
-    VolumesInspect = 803, "/coffer.v1.Volumes/InspectVolume", CallRule::Right(See, Service);
-    VolumesWatch = 804, "/coffer.v1.Volumes/WatchVolume", CallRule::Right(See, Service);
-    VolumesEvict = 805, "/coffer.v1.Volumes/EvictVolume", CallRule::Right(Remove, Service);
-    VolumesRemove = 806, "/coffer.v1.Volumes/RemoveVolume", CallRule::Right(Remove, Service);
+    KvGet = 500, "/coffer.v1.Kv/Get", CallRule::Permission(Read, Secret);
+    KvPut = 501, "/coffer.v1.Kv/Put", CallRule::Permission(Write, Secret);
+    KvMark = 502, "/coffer.v1.Kv/Mark", CallRule::Permission(Remove, Secret);
+    KvInspect = 503, "/coffer.v1.Kv/Inspect", CallRule::Permission(See, Secret);
+    KvConfigure = 504, "/coffer.v1.Kv/Configure", CallRule::Permission(Write, Secret);
+    KvRemove = 505, "/coffer.v1.Kv/Remove", CallRule::Permission(Remove, Secret);
+    KvList = 506, "/coffer.v1.Kv/List", CallRule::Permission(See, Secret);
+    MountsList = 507, "/coffer.v1.Mounts/List", CallRule::Permission(See, Secret);
+    MountsInspect = 508, "/coffer.v1.Mounts/Inspect", CallRule::Permission(See, Secret);
+    MountsConfigure = 509, "/coffer.v1.Mounts/Configure", CallRule::Permission(Write, Secret);
+    MountsRemove = 510, "/coffer.v1.Mounts/Remove", CallRule::Permission(Remove, Secret);
+    ConsulKvGet = 710, "/coffer.v1.ConsulKv/Get", CallRule::Permission(Read, Config);
+    ConsulKvList = 711, "/coffer.v1.ConsulKv/List", CallRule::Permission(See, Config);
+    ConsulKvPut = 712, "/coffer.v1.ConsulKv/Put", CallRule::Permission(Write, Config);
+    ConsulKvDelete = 713, "/coffer.v1.ConsulKv/Delete", CallRule::Permission(Remove, Config);
+    ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Permission(Write, Config);
+    ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Permission(See, Config);
+    ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Permission(See, Config);
+    ConfigsRemove = 43, "/coffer.v1.Configs/Remove", CallRule::Permission(Remove, Config);
+    ConfigsRotate = 44, "/coffer.v1.Configs/Rotate", CallRule::Permission(Write, Config);
+    ConfigsActivate = 45, "/coffer.v1.Configs/Activate", CallRule::Permission(Write, Config);
+    ConfigsRollback = 46, "/coffer.v1.Configs/Rollback", CallRule::Permission(Write, Config);
+    ConfigsDestroy = 47, "/coffer.v1.Configs/Destroy", CallRule::Permission(Remove, Config);
+    ConfigsUpdate = 48, "/coffer.v1.Configs/Update", CallRule::Permission(Write, Config);
+    RolloutsWatchSecret = 670, "/coffer.v1.Rollouts/WatchSecret", CallRule::Permission(See, Secret);
+    RolloutsWatchConfig = 671, "/coffer.v1.Rollouts/WatchConfig", CallRule::Permission(See, Config);
+    ServicesCreate = 60, "/coffer.v1.Services/CreateService", CallRule::Permission(Write, Service);
+    ServicesList = 61, "/coffer.v1.Services/ListServices", CallRule::Permission(See, Service);
+    ServicesInspect = 62, "/coffer.v1.Services/InspectService", CallRule::Permission(See, Service);
+    ServicesTasks = 63, "/coffer.v1.Services/Tasks", CallRule::Permission(See, Service);
+    CatalogServices = 720, "/coffer.v1.Catalog/Services", CallRule::Permission(See, Service);
+    CatalogInstances = 721, "/coffer.v1.Catalog/Instances", CallRule::Permission(See, Service);
+    CatalogNodes = 722, "/coffer.v1.Catalog/Nodes", CallRule::Permission(See, Node);
+    ServicesWatch = 272, "/coffer.v1.Services/Watch", CallRule::Permission(See, Service);
+    ServicesRemove = 64, "/coffer.v1.Services/Remove", CallRule::Permission(Remove, Service);
+    ServicesLogs = 65, "/coffer.v1.Services/Logs", CallRule::Permission(Read, Service);
+    ServicesAttach = 890, "/coffer.v1.Services/Attach", CallRule::Permission(Read, Service);
+    ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", CallRule::Permission(Write, Service);
+    ServicesRollback = 67, "/coffer.v1.Services/Rollback", CallRule::Permission(Write, Service);
+    VolumesCreate = 800, "/coffer.v1.Volumes/CreateVolume", CallRule::Permission(Write, Service);
+    VolumesUpdate = 801, "/coffer.v1.Volumes/UpdateVolume", CallRule::Permission(Write, Service);
+    VolumesList = 802, "/coffer.v1.Volumes/ListVolumes", CallRule::Permission(See, Service);
+    VolumesInspect = 803, "/coffer.v1.Volumes/InspectVolume", CallRule::Permission(See, Service);
+    VolumesWatch = 804, "/coffer.v1.Volumes/WatchVolume", CallRule::Permission(See, Service);
+    VolumesEvict = 805, "/coffer.v1.Volumes/EvictVolume", CallRule::Permission(Remove, Service);
+    VolumesRemove = 806, "/coffer.v1.Volumes/RemoveVolume", CallRule::Permission(Remove, Service);
     ServicesKill = 68, "/coffer.v1.Services/Kill", CallRule::Admin("it overrides the service's stop grace period");
-    RegistrationsRegister = 730, "/coffer.v1.Registrations/Register", CallRule::Right(Register, Service);
-    RegistrationsDeregister = 731, "/coffer.v1.Registrations/Deregister", CallRule::Right(Register, Service);
-    RegistrationsUpdateCheck = 732, "/coffer.v1.Registrations/UpdateCheck", CallRule::Right(Register, Service);
-    RegistrationsList = 733, "/coffer.v1.Registrations/List", CallRule::Right(See, Service);
+    RegistrationsRegister = 730, "/coffer.v1.Registrations/Register", CallRule::Permission(Register, Service);
+    RegistrationsDeregister = 731, "/coffer.v1.Registrations/Deregister", CallRule::Permission(Register, Service);
+    RegistrationsUpdateCheck = 732, "/coffer.v1.Registrations/UpdateCheck", CallRule::Permission(Register, Service);
+    RegistrationsList = 733, "/coffer.v1.Registrations/List", CallRule::Permission(See, Service);
     WebhookSet = 620, "/coffer.v1.Webhook/Set", WEBHOOK;
     WebhookInspect = 621, "/coffer.v1.Webhook/Inspect", WEBHOOK;
     WebhookTest = 622, "/coffer.v1.Webhook/Test", WEBHOOK;
     WebhookRemove = 623, "/coffer.v1.Webhook/Remove", WEBHOOK;
     MonitorHeartbeats = 640, "/coffer.v1.Monitor/Heartbeats", CallRule::Authenticated;
     MonitorOverview = 641, "/coffer.v1.Monitor/Overview", CallRule::Authenticated;
-    EventsWatch = 80, "/coffer.v1.Events/Watch", CallRule::Right(See, Secret);
-    AuditQuery = 90, "/coffer.v1.Audit/Query", CallRule::Right(Read, Audit);
-    AuditVerify = 91, "/coffer.v1.Audit/Verify", CallRule::Right(Read, Audit);
-    AuditCheckpoint = 320, "/coffer.v1.Audit/Checkpoint", CallRule::Right(Read, Audit);
+    EventsWatch = 80, "/coffer.v1.Events/Watch", CallRule::Permission(See, Secret);
+    AuditQuery = 90, "/coffer.v1.Audit/Query", CallRule::Permission(Read, Audit);
+    AuditVerify = 91, "/coffer.v1.Audit/Verify", CallRule::Permission(Read, Audit);
+    AuditCheckpoint = 320, "/coffer.v1.Audit/Checkpoint", CallRule::Permission(Read, Audit);
     BackupSave = 100, "/coffer.v1.Backup/Save", ALL_SECRETS;
     BackupRestore = 103, "/coffer.v1.Backup/Restore", ALL_SECRETS;
     BackupFinishRestore = 807, "/coffer.v1.Backup/FinishRestore", CallRule::Admin("it decides which nodes and values the restored cluster has");
@@ -265,24 +265,24 @@ calls! {
     AccessLogout = 112, "/coffer.v1.Access/Logout", CallRule::Authenticated;
     AccessWhoAmI = 113, "/coffer.v1.Access/WhoAmI", CallRule::Authenticated;
     AccessCanI = 114, "/coffer.v1.Access/CanI", CallRule::Authenticated;
-    AccessWho = 115, "/coffer.v1.Access/Who", CallRule::Right(See, Access);
-    AccessList = 116, "/coffer.v1.Access/List", CallRule::Right(See, Access);
-    AccessGrant = 117, "/coffer.v1.Access/Grant", CallRule::Right(Write, Access);
-    AccessRevoke = 118, "/coffer.v1.Access/Revoke", CallRule::Right(Write, Access);
-    AccessInvite = 119, "/coffer.v1.Access/Invite", CallRule::Right(Write, Access);
-    AccessUpdateIdentity = 120, "/coffer.v1.Access/UpdateIdentity", CallRule::Right(Write, Access);
-    AccessUpdateGroup = 121, "/coffer.v1.Access/UpdateGroup", CallRule::Right(Write, Access);
-    AccessRemove = 122, "/coffer.v1.Access/Remove", CallRule::Right(Write, Access);
+    AccessWho = 115, "/coffer.v1.Access/Who", CallRule::Permission(See, Access);
+    AccessList = 116, "/coffer.v1.Access/List", CallRule::Permission(See, Access);
+    AccessGrant = 117, "/coffer.v1.Access/Grant", CallRule::Permission(Write, Access);
+    AccessRevoke = 118, "/coffer.v1.Access/Revoke", CallRule::Permission(Write, Access);
+    AccessInvite = 119, "/coffer.v1.Access/Invite", CallRule::Permission(Write, Access);
+    AccessUpdateIdentity = 120, "/coffer.v1.Access/UpdateIdentity", CallRule::Permission(Write, Access);
+    AccessUpdateGroup = 121, "/coffer.v1.Access/UpdateGroup", CallRule::Permission(Write, Access);
+    AccessRemove = 122, "/coffer.v1.Access/Remove", CallRule::Permission(Write, Access);
     AccessLoginLine = 123, "/coffer.v1.Access/LoginLine", CallRule::Authenticated;
     SessionsLogin = 545, "/coffer.v1.Sessions/Login", CallRule::Login;
     SessionsLookup = 546, "/coffer.v1.Sessions/Lookup", CallRule::Authenticated;
     SessionsCreate = 547, "/coffer.v1.Sessions/Create", CallRule::Authenticated;
     SessionsRenew = 548, "/coffer.v1.Sessions/Renew", CallRule::Authenticated;
     SessionsRevoke = 549, "/coffer.v1.Sessions/Revoke", CallRule::Authenticated;
-    AccessAddLogin = 300, "/coffer.v1.Access/AddLogin", CallRule::Right(Write, Access);
-    AccessSetIssuer = 301, "/coffer.v1.Access/SetIssuer", CallRule::Right(Write, Cluster);
-    AccessListIssuers = 302, "/coffer.v1.Access/ListIssuers", CallRule::Right(See, Access);
-    AccessRemoveIssuer = 303, "/coffer.v1.Access/RemoveIssuer", CallRule::Right(Write, Cluster);
+    AccessAddLogin = 300, "/coffer.v1.Access/AddLogin", CallRule::Permission(Write, Access);
+    AccessSetIssuer = 301, "/coffer.v1.Access/SetIssuer", CallRule::Permission(Write, Cluster);
+    AccessListIssuers = 302, "/coffer.v1.Access/ListIssuers", CallRule::Permission(See, Access);
+    AccessRemoveIssuer = 303, "/coffer.v1.Access/RemoveIssuer", CallRule::Permission(Write, Cluster);
     RaftVote = 200, "/coffer.v1.Raft/Vote", CallRule::Managers;
     RaftHeartbeat = 201, "/coffer.v1.Raft/Heartbeat", CallRule::Managers;
     RaftAppend = 202, "/coffer.v1.Raft/Append", CallRule::Managers;
@@ -318,21 +318,21 @@ calls! {
     LogsPublish = 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", CallRule::Nodes;
     RequestsCreate = 340, "/coffer.v1.Requests/Create", CallRule::Authenticated;
     RequestsList = 341, "/coffer.v1.Requests/List", CallRule::Authenticated;
-    RequestsApprove = 342, "/coffer.v1.Requests/Approve", CallRule::Right(Write, Access);
-    RequestsDeny = 343, "/coffer.v1.Requests/Deny", CallRule::Right(Write, Access);
+    RequestsApprove = 342, "/coffer.v1.Requests/Approve", CallRule::Permission(Write, Access);
+    RequestsDeny = 343, "/coffer.v1.Requests/Deny", CallRule::Permission(Write, Access);
     RequestsWithdraw = 344, "/coffer.v1.Requests/Withdraw", CallRule::Authenticated;
-    PolicyExport = 345, "/coffer.v1.Policy/Export", CallRule::Right(See, Access);
-    PolicyPlan = 346, "/coffer.v1.Policy/Plan", CallRule::Right(See, Access);
-    PolicyApply = 347, "/coffer.v1.Policy/Apply", CallRule::Right(Write, Access);
-    PolicyExposure = 880, "/coffer.v1.Policy/Exposure", CallRule::Right(See, Secret);
-    PolicyListCases = 881, "/coffer.v1.Policy/ListCases", CallRule::Right(See, Secret);
-    PolicyChangeCase = 882, "/coffer.v1.Policy/ChangeCase", CallRule::Right(See, Secret);
+    PolicyExport = 345, "/coffer.v1.Policy/Export", CallRule::Permission(See, Access);
+    PolicyPlan = 346, "/coffer.v1.Policy/Plan", CallRule::Permission(See, Access);
+    PolicyApply = 347, "/coffer.v1.Policy/Apply", CallRule::Permission(Write, Access);
+    PolicyExposure = 880, "/coffer.v1.Policy/Exposure", CallRule::Permission(See, Secret);
+    PolicyListCases = 881, "/coffer.v1.Policy/ListCases", CallRule::Permission(See, Secret);
+    PolicyChangeCase = 882, "/coffer.v1.Policy/ChangeCase", CallRule::Permission(See, Secret);
 }
 
 impl CallRule {
-    /// Returns the right that users need under this rule, if any.
-    pub fn right(self) -> Option<(Verb, Kind)> {
-        if let Self::Right(verb, kind) = self {
+    /// Returns the permission that users need under this rule, if any.
+    pub fn permission(self) -> Option<(Verb, Kind)> {
+        if let Self::Permission(verb, kind) = self {
             return Some((verb, kind));
         }
         matches!(self, Self::Admin(_)).then_some((Write, Cluster))
@@ -348,13 +348,13 @@ impl Caller {
 }
 
 /// Returns whether this kind of caller may make the call. For users, a separate check also verifies
-/// their rights.
+/// their permissions.
 pub fn may_call(caller: Caller, call: Call) -> bool {
     let is_operator = caller.owns_daemon() || caller == Caller::Operator;
     match call.rule() {
         CallRule::Root(_) => caller.owns_daemon(),
         CallRule::Socket => is_operator,
-        CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
+        CallRule::Admin(_) | CallRule::Permission(..) | CallRule::Authenticated => {
             is_operator || caller == Caller::Remote
         }
         CallRule::Login => caller == Caller::Remote,
@@ -388,7 +388,7 @@ mod tests {
             let expected: &[Caller] = match rule {
                 CallRule::Root(_) => &[Root, Owner],
                 CallRule::Socket => &[Root, Owner, Operator],
-                CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
+                CallRule::Admin(_) | CallRule::Permission(..) | CallRule::Authenticated => {
                     &[Root, Owner, Operator, Remote]
                 }
                 CallRule::Login => &[Remote],

@@ -1,16 +1,16 @@
-//! Queries that report who has a right and who could grant it. They evaluate the same bindings that
+//! Queries that report who has a permission and who could grant it. They evaluate the same bindings that
 //! are used to authorize calls.
 
 use super::identity::Binding;
 use super::names::SubjectName;
+use super::permissions::RequiredPermission;
 use super::policy::Policy;
-use super::rights::RequiredRight;
 use super::role::{Kind, Verb};
 use crate::time::Timestamp;
 
-/// A subject that has a particular right.
+/// A subject that has a particular permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RightHolder {
+pub struct PermissionHolder {
     /// An identity, a built-in group, or an OIDC provider's group.
     pub subject: SubjectName,
     pub binding: Binding,
@@ -20,35 +20,37 @@ pub struct RightHolder {
 }
 
 impl Policy {
-    /// Returns every subject other than root that currently has a right.
+    /// Returns every subject other than root that currently has a permission.
     pub fn holders<'a>(
         &'a self,
-        required: &'a RequiredRight,
+        required: &'a RequiredPermission,
         now: Timestamp,
-    ) -> impl Iterator<Item = RightHolder> {
+    ) -> impl Iterator<Item = PermissionHolder> {
         let identities = self.identities().map(|identity| identity.name.clone());
         let groups = SubjectName::built_in().into_iter().chain(self.provider_groups().cloned());
         groups.chain(identities).filter_map(move |subject| {
-            let rights = self.rights_of_subject(&subject, now);
-            if let Some(binding) = rights.binding_for(required).cloned() {
-                return Some(RightHolder { subject, binding, is_by_use: false });
+            let permissions = self.permissions_of_subject(&subject, now);
+            if let Some(binding) = permissions.binding_for(required).cloned() {
+                return Some(PermissionHolder { subject, binding, is_by_use: false });
             }
-            let use_right = RequiredRight { verb: Verb::Use, ..required.clone() };
-            let binding =
-                rights.binding_for(&use_right).filter(|_| required.verb == Verb::Read)?.clone();
-            Some(RightHolder { subject, binding, is_by_use: true })
+            let use_permission = RequiredPermission { verb: Verb::Use, ..required.clone() };
+            let binding = permissions
+                .binding_for(&use_permission)
+                .filter(|_| required.verb == Verb::Read)?
+                .clone();
+            Some(PermissionHolder { subject, binding, is_by_use: true })
         })
     }
 
-    /// Returns up to `limit` identities that could grant a right.
+    /// Returns up to `limit` identities that could grant a permission.
     pub fn granters(
         &self,
-        required: &RequiredRight,
+        required: &RequiredPermission,
         now: Timestamp,
         limit: usize,
     ) -> Vec<SubjectName> {
         let names = if required.kind.has_names() { &required.name } else { "*" };
-        let grant_right = RequiredRight::new(Verb::Write, Kind::Access, names);
-        self.holders(&grant_right, now).map(|holder| holder.subject).take(limit).collect()
+        let grant_permission = RequiredPermission::new(Verb::Write, Kind::Access, names);
+        self.holders(&grant_permission, now).map(|holder| holder.subject).take(limit).collect()
     }
 }

@@ -14,8 +14,8 @@ use super::identity::{Binding, FOREVER, Identity, Login};
 use super::issuer::Issuer;
 use super::jwt_login::JwtLogin;
 use super::names::{IssuerName, Names, SubjectName};
+use super::permissions::RequiredPermission;
 use super::policy::Policy;
-use super::rights::RequiredRight;
 use super::role::{Kind, Role, Verb};
 use crate::id::ObjectId;
 use crate::limits::{ISSUERS_MAX, POLICY_FILE_BYTES_MAX, SUBJECT_BINDINGS_MAX};
@@ -272,7 +272,7 @@ impl PolicyFile {
     }
 
     /// Returns an error message if a subject is not declared in the file. Without this check, a
-    /// misspelled name would have no rights and would pass every `cannot` test.
+    /// misspelled name would have no permissions and would pass every `cannot` test.
     fn undeclared_subject_error(&self, name: &SubjectName) -> Option<String> {
         let is_declared =
             |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
@@ -315,7 +315,7 @@ impl PolicyFile {
         tests.claims.iter().filter_map(failure).collect()
     }
 
-    /// Builds the policy that the file describes. Logins are omitted, since only rights are tested.
+    /// Builds the policy that the file describes. Logins are omitted, since only permissions are tested.
     fn policy(&self) -> Policy {
         let mut policy = Policy::empty();
         for (fact, Declaration { until, .. }) in &self.facts {
@@ -341,25 +341,26 @@ impl PolicyFile {
 }
 
 impl Claim {
-    /// Returns an error message if the test fails. A `can` test passes if the subject has the right
-    /// on every matching name, and a `cannot` test passes if it has the right on none of them.
+    /// Returns an error message if the test fails. A `can` test passes if the subject has the permission
+    /// on every matching name, and a `cannot` test passes if it has the permission on none of them.
     fn failure(&self, policy: &Policy, now: Timestamp) -> Option<String> {
         let Self { can, subject, verb, kind, names, .. } = self;
-        let rights = policy.rights_of_subject(subject, now);
-        let right_over = |names: &Names| RequiredRight::new(*verb, *kind, names.as_str());
+        let permissions = policy.permissions_of_subject(subject, now);
+        let permission_over = |names: &Names| RequiredPermission::new(*verb, *kind, names.as_str());
         if *can {
-            let is_missing = rights.binding_for(&right_over(names)).is_none();
-            return is_missing
-                .then(|| format!("{subject} cannot {}: no grant allows it", right_over(names)));
+            let is_missing = permissions.binding_for(&permission_over(names)).is_none();
+            return is_missing.then(|| {
+                format!("{subject} cannot {}: no grant allows it", permission_over(names))
+            });
         }
-        let narrower = rights
+        let narrower = permissions
             .bindings()
             .map(|binding| &binding.names)
             .filter(|bound| names.covers(bound.as_str()));
-        [names].into_iter().chain(narrower).map(right_over).find_map(|right| {
+        [names].into_iter().chain(narrower).map(permission_over).find_map(|permission| {
             Some(format!(
-                "{subject} can {right}: allowed by 'grant {}'",
-                rights.binding_for(&right)?
+                "{subject} can {permission}: allowed by 'grant {}'",
+                permissions.binding_for(&permission)?
             ))
         })
     }
@@ -389,7 +390,7 @@ fn parse_object(text: &str) -> Result<(Kind, Names), String> {
     };
     match stringify_error(Kind::parse(kind))? {
         kind if kind.has_names() => Ok((kind, stringify_error(Names::parse(names))?)),
-        kind => Err(format!("{kind} rights do not take names: write just '{kind}'")),
+        kind => Err(format!("{kind} permissions do not take names: write just '{kind}'")),
     }
 }
 

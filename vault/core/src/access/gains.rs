@@ -1,4 +1,4 @@
-//! Compares the rights on two secret names, to show who is affected by a move or copy.
+//! Compares the permissions on two secret names, to show who is affected by a move or copy.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use crate::name::SecretName;
 use crate::time::Timestamp;
 
 impl Policy {
-    /// Returns the subjects that have rights on `to` which they lack on `from`, or have there for a
-    /// shorter time, grouped by those rights. Suspended identities are treated as active.
+    /// Returns the subjects that have permissions on `to` which they lack on `from`, or have there for a
+    /// shorter time, grouped by those permissions. Suspended identities are treated as active.
     pub fn gains(
         &self,
         from: &SecretName,

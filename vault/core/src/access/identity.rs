@@ -86,7 +86,7 @@ impl Identity {
         }
     }
 
-    /// Returns whether the identity can log in and use its rights.
+    /// Returns whether the identity can log in and use its permissions.
     pub fn is_active(&self, now: Timestamp) -> bool {
         !self.is_suspended && now < self.until
     }

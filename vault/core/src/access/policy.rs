@@ -1,5 +1,5 @@
 //! A cluster's identities, groups and bindings. The `policy_change` module modifies them, and
-//! `rights` makes access decisions from them.
+//! `permissions` makes access decisions from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -75,7 +75,7 @@ pub struct Policy {
 }
 
 /// Returns the policy of a new cluster, in which the socket group is a viewer. `--tls-ca` clients
-/// start with no rights.
+/// start with no permissions.
 impl Default for Policy {
     fn default() -> Self {
         let subject =

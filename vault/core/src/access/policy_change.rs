@@ -1,4 +1,4 @@
-//! Changes to the access policy: which rights each change requires, and how it is applied.
+//! Changes to the access policy: which permissions each change requires, and how it is applied.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,11 +13,11 @@ use super::identity::{
 };
 use super::issuer::Issuer;
 use super::names::{IssuerName, SubjectName};
+use super::permissions::RequiredPermission;
 use super::policy::{Credential, Policy};
 use super::program_sessions::ProgramSessions;
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::request::RequestChange;
-use super::rights::RequiredRight;
 use super::role::{Kind, Verb};
 use super::token::{Token, TokenDigest};
 use super::trust::JwtEntry;
@@ -121,17 +121,23 @@ impl IdentityChange {
 }
 
 impl Policy {
-    /// Returns the rights that a change requires. Managing identities and groups requires the admin
+    /// Returns the permissions that a change requires. Managing identities and groups requires the admin
     /// role over `*`, while managing a binding requires the admin role over the binding's names.
     /// Any change that lets someone act as a subject counts as granting all of that subject's
     /// bindings.
-    pub fn required_rights(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
-        let manage_all = RequiredRight::on_all(Verb::Write, Kind::Access);
-        let manage_until =
-            |until| RequiredRight { until, ..RequiredRight::on_all(Verb::Write, Kind::Access) };
+    pub fn required_permissions(
+        &self,
+        step: &PolicyChange,
+        now: Timestamp,
+    ) -> Vec<RequiredPermission> {
+        let manage_all = RequiredPermission::on_all(Verb::Write, Kind::Access);
+        let manage_until = |until| RequiredPermission {
+            until,
+            ..RequiredPermission::on_all(Verb::Write, Kind::Access)
+        };
         let grants_of = |subject: &SubjectName| {
             let bindings = self.bindings_of(subject.as_str()).iter();
-            bindings.filter(|binding| now < binding.until).map(RequiredRight::to_grant)
+            bindings.filter(|binding| now < binding.until).map(RequiredPermission::to_grant)
         };
 
         match step {
@@ -141,14 +147,14 @@ impl Policy {
                 // Granting a role to an OIDC provider's group also lets its members log in, so it
                 // requires an admin over `*`.
                 let provider_login = binding.subject.issuer().map(|_| manage_until(binding.until).with_action("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
-                [RequiredRight::to_grant(binding)]
+                [RequiredPermission::to_grant(binding)]
                     .into_iter()
                     .chain(is_full.then_some(reserved_slot))
                     .chain(provider_login)
                     .collect()
             }
             PolicyChange::Revoke(binding) => {
-                vec![RequiredRight::new(Verb::Write, Kind::Access, binding.names.as_str())]
+                vec![RequiredPermission::new(Verb::Write, Kind::Access, binding.names.as_str())]
             }
             PolicyChange::Identity(change) => {
                 let existing = self.identity(change.name.as_str());
@@ -168,11 +174,12 @@ impl Policy {
                 let delegated = subjects.filter(|_| enables_login).flat_map(grants_of);
 
                 // The caller must remain an admin for the token's whole lifetime, because tokens do
-                // not appear in policy files and gain any rights that their identity is granted
+                // not appear in policy files and gain any permissions that their identity is granted
                 // later.
                 let token = change.add_token.iter().map(|token| manage_until(token.until));
-                let delegated =
-                    delegated.chain(change.grant.iter().map(RequiredRight::to_grant)).chain(token);
+                let delegated = delegated
+                    .chain(change.grant.iter().map(RequiredPermission::to_grant))
+                    .chain(token);
                 [manage_all].into_iter().chain(delegated).collect()
             }
             PolicyChange::Group { name, add, .. } => [manage_all]
@@ -183,14 +190,14 @@ impl Policy {
             // Require an admin role that never expires, because anyone who controls an issuer's
             // keys can log in as any of its current or future users.
             PolicyChange::SetIssuer(_) => {
-                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster), manage_until(FOREVER)]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster), manage_until(FOREVER)]
             }
             PolicyChange::RemoveIssuer { .. } => {
-                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster), manage_all]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster), manage_all]
             }
-            PolicyChange::Request(step) => self.rights_for_request(step, now),
-            PolicyChange::Apply(batch) => self.rights_for_batch(batch, now),
-            // Logging in or out requires only the credential itself, not any right.
+            PolicyChange::Request(step) => self.permissions_for_request(step, now),
+            PolicyChange::Apply(batch) => self.permissions_for_batch(batch, now),
+            // Logging in or out requires only the credential itself, not any permission.
             PolicyChange::Login { .. }
             | PolicyChange::Logout(_)
             | PolicyChange::Session(_)
@@ -229,7 +236,7 @@ impl Policy {
                 && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
     }
 
-    /// Returns the policy that results from a change. The caller's rights must already have been
+    /// Returns the policy that results from a change. The caller's permissions must already have been
     /// checked.
     pub fn with_change(&self, step: &PolicyChange, now: Timestamp) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
@@ -466,7 +473,7 @@ impl Policy {
     fn remove(&mut self, name: &SubjectName) -> Result<(), AccessRefusal> {
         if name.is_built_in() {
             return Err(RefusalKind::Invalid.with_message(format!(
-                "{name} is built in. Revoke its rights instead: coffer access revoke {name} ROLE NAMES"
+                "{name} is built in. Revoke its permissions instead: coffer access revoke {name} ROLE NAMES"
             )));
         }
         if !self.has_subject(name) {

@@ -16,7 +16,7 @@ pub struct AccessRefusal {
 pub enum RefusalKind {
     /// The caller needs to log in.
     Unauthenticated,
-    /// The caller lacks a required right.
+    /// The caller lacks a required permission.
     Denied,
     /// The object does not exist or is hidden from the caller.
     NotFound,

@@ -59,20 +59,20 @@ words!(
 );
 
 words!(
-    /// The kind of object that a right applies to.
+    /// The kind of object that a permission applies to.
     Kind, "kind": Secret "secret", Config "config", Service "service", Node "node", Cluster "cluster",
     Access "access", Audit "audit", Cert "cert"
 );
 
 words!(
-    /// A fixed set of rights. Roles are ordered from least to most privileged.
+    /// A fixed set of permissions. Roles are ordered from least to most privileged.
     Role, "role": Viewer "viewer", Auditor "auditor", Reader "reader", Registrar "registrar",
         Certifier "certifier", Deployer "deployer", Operator "operator", Developer "developer",
     Admin "admin"
 );
 
 impl Kind {
-    /// Returns whether rights on this kind can be limited to specific names.
+    /// Returns whether permissions on this kind can be limited to specific names.
     pub fn has_names(self) -> bool {
         match self {
             Self::Secret | Self::Config | Self::Service | Self::Access | Self::Cert => true,
@@ -139,25 +139,25 @@ impl Role {
 mod tests {
     use super::*;
 
-    fn all_rights() -> impl Iterator<Item = (Role, Verb, Kind)> {
+    fn all_permissions() -> impl Iterator<Item = (Role, Verb, Kind)> {
         let pairs =
             Verb::ALL.iter().flat_map(|verb| Kind::ALL.iter().map(move |kind| (verb, kind)));
         pairs.flat_map(|(verb, kind)| Role::allowing(*verb, *kind).map(|role| (role, *verb, *kind)))
     }
 
-    /// `RequiredRight::to_grant` relies on the admin role including every other role's rights.
+    /// `RequiredPermission::to_grant` relies on the admin role including every other role's permissions.
     #[test]
-    fn admin_has_all_rights_and_only_admin_grants() {
-        assert!(all_rights().all(|(_, verb, kind)| Role::Admin.allows(verb, kind)));
+    fn admin_has_all_permissions_and_only_admin_grants() {
+        assert!(all_permissions().all(|(_, verb, kind)| Role::Admin.allows(verb, kind)));
         assert!(Role::allowing(Verb::Write, Kind::Access).eq([Role::Admin]));
     }
 
     /// Every role that can write an object can also read it, so a client never writes back a
     /// redacted spec, and a writer learns nothing new by guessing a value. Every role with any
-    /// right on an object can also see it, so errors never reveal a hidden object.
+    /// permission on an object can also see it, so errors never reveal a hidden object.
     #[test]
-    fn writers_can_read_and_every_right_includes_see() {
-        for (role, verb, kind) in all_rights().filter(|(.., kind)| *kind != Kind::Audit) {
+    fn writers_can_read_and_every_permission_includes_see() {
+        for (role, verb, kind) in all_permissions().filter(|(.., kind)| *kind != Kind::Audit) {
             assert!(role.allows(Verb::See, kind), "{role} {kind}");
             let has_content = matches!(kind, Kind::Secret | Kind::Config | Kind::Service);
             assert!(verb != Verb::Write || !has_content || role.allows(Verb::Read, kind));

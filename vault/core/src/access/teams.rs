@@ -21,7 +21,7 @@ impl Policy {
 
     /// Returns the broadest pattern, other than `*`, that covers a name or prefix.
     ///
-    /// Teams often share a mount, and one tool with rights over all of it must not merge their
+    /// Teams often share a mount, and one tool with permissions over all of it must not merge their
     /// quotas. A path therefore belongs to the broadest pattern that has a lead, who could
     /// subdivide it, or else to the narrowest one that has a writer.
     pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use data_encoding::HEXLOWER;
 
-use super::{AccessRefusal, PolicyChange, RefusalKind, Rights, SessionOrigin};
+use super::{AccessRefusal, Permissions, PolicyChange, RefusalKind, SessionOrigin};
 use crate::time::Timestamp;
 
 /// An access token, for programs that have no other way to log in.
@@ -43,7 +43,7 @@ impl Token {
     }
 }
 
-impl Rights {
+impl Permissions {
     /// Returns the networks that the caller's token is limited to. An empty list means no limit.
     pub(crate) fn networks(&self) -> &[Network] {
         let Some(SessionOrigin::Token(digest)) = self.session().map(|session| &session.origin)

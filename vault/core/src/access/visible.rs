@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::RefusalKind;
-use crate::access::{Kind, Rights, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::health::HealthFacts;
 use crate::name::{Folded, Named};
 use crate::secret::canary::Failure;
@@ -27,7 +27,7 @@ impl From<ObjectKind> for Kind {
     }
 }
 
-impl Rights {
+impl Permissions {
     /// Finds a secret or config by name or ID, considering only those that the caller may see.
     pub fn find_secret<'a>(
         &self,

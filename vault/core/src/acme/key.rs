@@ -1,4 +1,4 @@
-//! External account keys, which delegate a part of their creator's right to use a profile.
+//! External account keys, which delegate a part of their creator's permission to use a profile.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,8 +8,8 @@ use coffer_pki::workload::{DnsName, DnsPattern, Name};
 
 use super::limits::KEY_TTL_MAX_SECS;
 use crate::access::{
-    AccessRefusal, Credential, Names, Network, Policy, RefusalKind, RequiredRight, Rights,
-    SubjectName,
+    AccessRefusal, Credential, Names, Network, Permissions, Policy, RefusalKind,
+    RequiredPermission, SubjectName,
 };
 use crate::id::ObjectId;
 use crate::name::ServiceName;
@@ -64,7 +64,7 @@ pub enum KeyBlock {
     Restored,
 }
 
-/// The identity whose rights a key depends on.
+/// The identity whose permissions a key depends on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Creator {
     pub name: SubjectName,
@@ -126,7 +126,7 @@ impl KeySpec {
         })
     }
 
-    /// Derives the service from the names if none was given. Rights are checked afterward.
+    /// Derives the service from the names if none was given. Permissions are checked afterward.
     #[must_use]
     pub fn with_service_for(self, profile: &Profile) -> Self {
         let exact = self.dns.iter().filter_map(DnsPattern::exact);
@@ -134,7 +134,7 @@ impl KeySpec {
         Self { service: self.service.or_else(|| profile.service_for(&names)), ..self }
     }
 
-    /// Returns the name that the rights to see and remove the key are checked against.
+    /// Returns the name that the permissions to see and remove the key are checked against.
     pub fn scope(&self) -> &str {
         self.service.as_deref().unwrap_or(&self.profile)
     }
@@ -144,8 +144,8 @@ impl KeySpec {
         self.dns.iter().map(ToString::to_string).chain(networks).collect()
     }
 
-    pub(crate) fn required_rights(&self) -> impl Iterator<Item = RequiredRight> {
-        RequiredRight::to_certify(&self.profile, self.service.as_deref())
+    pub(crate) fn required_permissions(&self) -> impl Iterator<Item = RequiredPermission> {
+        RequiredPermission::to_certify(&self.profile, self.service.as_deref())
     }
 
     pub(crate) fn allows(&self, name: &Name) -> bool {
@@ -174,11 +174,11 @@ impl KeySpec {
 }
 
 impl ExternalKey {
-    /// Creates a key for the caller that has `rights`.
+    /// Creates a key for the caller that has `permissions`.
     pub fn new(
         id: ObjectId,
         spec: KeySpec,
-        rights: &Rights,
+        permissions: &Permissions,
         now: Timestamp,
         ttl_secs: u64,
     ) -> Result<Self, AccessRefusal> {
@@ -188,15 +188,15 @@ impl ExternalKey {
                 format_duration(KEY_TTL_MAX_SECS)
             )));
         }
-        let creator = rights
+        let creator = permissions
             .identity()
             .map(|identity| Creator { name: identity.name.clone(), id: identity.id });
-        if creator.is_none() && !rights.is_root() {
+        if creator.is_none() && !permissions.is_root() {
             return Err(RefusalKind::Denied.with_message(
 "an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
 ));
         }
-        let origin = KeyOrigin { from: rights.networks().to_vec(), ..KeyOrigin::default() };
+        let origin = KeyOrigin { from: permissions.networks().to_vec(), ..KeyOrigin::default() };
         let expiry_secs = now.secs().saturating_add(ttl_secs);
         Ok(Self { id, spec, creator, uses: 0, expiry_secs, origin, block: None })
     }
@@ -228,9 +228,12 @@ impl ExternalKey {
     /// Returns whether the creator may still use the profile, regardless of how it logs in.
     pub(crate) fn is_authorized(&self, policy: &Policy, now: Timestamp) -> bool {
         self.creator.as_ref().is_none_or(|creator| {
-            let rights = policy.rights_of_subject(&creator.name, now);
-            rights.identity().map(|identity| identity.id) == Some(creator.id)
-                && self.spec.required_rights().all(|right| rights.binding_for(&right).is_some())
+            let permissions = policy.permissions_of_subject(&creator.name, now);
+            permissions.identity().map(|identity| identity.id) == Some(creator.id)
+                && self
+                    .spec
+                    .required_permissions()
+                    .all(|permission| permissions.binding_for(&permission).is_some())
         })
     }
 

@@ -5,7 +5,7 @@ mod note;
 
 pub use note::Note;
 
-use crate::access::{Binding, Policy, PolicyChange, Rights, Session, SessionOrigin};
+use crate::access::{Binding, Permissions, Policy, PolicyChange, Session, SessionOrigin};
 use crate::time::Timestamp;
 
 /// A caller's details. They are stored as text because the record may outlive the identity and the
@@ -52,13 +52,17 @@ impl Attribution {
 
     /// Returns the attribution for a caller and the binding that allowed its call. Returns `None`
     /// if there is nothing to record, as for root.
-    pub fn of(rights: &Rights, binding: Option<&Binding>, detail: String) -> Option<Self> {
-        let is_identified = rights.identity().is_some() || rights.session().is_some();
+    pub fn of(
+        permissions: &Permissions,
+        binding: Option<&Binding>,
+        detail: String,
+    ) -> Option<Self> {
+        let is_identified = permissions.identity().is_some() || permissions.session().is_some();
         (is_identified || binding.is_some() || !detail.is_empty()).then(|| Self {
-            identity: rights
+            identity: permissions
                 .identity()
                 .map_or_else(String::new, |identity| identity.name.as_str().into()),
-            login: rights.session().map_or_else(String::new, ToString::to_string),
+            login: permissions.session().map_or_else(String::new, ToString::to_string),
             binding: binding.map_or_else(String::new, Binding::text),
             detail,
             note: Note::NONE,

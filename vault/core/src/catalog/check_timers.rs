@@ -74,11 +74,11 @@ impl CheckTimers {
 
         let mut report = CheckReport::default();
         for owner in registrations.owners() {
-            let rights = owner.rights(state.policy(), now);
+            let permissions = owner.permissions(state.policy(), now);
             let mut changed = Vec::new();
             for instance in registrations.of_owner(owner.id) {
                 let is_allowed =
-                    rights.may(Verb::Register, Kind::Service, instance.spec.service.as_str());
+                    permissions.may(Verb::Register, Kind::Service, instance.spec.service.as_str());
                 let recorded = instance.spec.checks.iter().map(|check| &check.status);
                 match self.statuses(instance, now_ms).filter(|_| is_allowed) {
                     Some(statuses) if recorded.eq(&statuses) => (),

@@ -8,7 +8,7 @@ use imbl::OrdMap;
 
 use super::Health;
 use super::instance_spec::InstanceSpec;
-use crate::access::{Policy, Rights, SubjectName};
+use crate::access::{Permissions, Policy, SubjectName};
 use crate::id::ObjectId;
 use crate::name::Folded;
 use crate::time::Timestamp;
@@ -87,11 +87,11 @@ impl fmt::Display for Registration {
 }
 
 impl Owner {
-    /// Returns the identity's current rights. A later identity with the same name does not count.
-    pub fn rights(&self, policy: &Policy, now: Timestamp) -> Rights {
+    /// Returns the identity's current permissions. A later identity with the same name does not count.
+    pub fn permissions(&self, policy: &Policy, now: Timestamp) -> Permissions {
         let identity =
             policy.identity(self.name.as_str()).filter(|identity| identity.id == self.id);
-        identity.map_or_default(|_| policy.rights_of_subject(&self.name, now))
+        identity.map_or_default(|_| policy.permissions_of_subject(&self.name, now))
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Fingerprint;
-use crate::access::{Kind, RequiredRight, Rights, SubjectName, Verb, WordError, words};
+use crate::access::{Kind, Permissions, RequiredPermission, SubjectName, Verb, WordError, words};
 use crate::id::{NodeId, ObjectId};
 use crate::time::Timestamp;
 
@@ -39,7 +39,7 @@ pub struct Case {
     pub opened: Arc<Signature>,
     /// The index of the log entry that cut the subject's access.
     pub index: u64,
-    /// Whether a caller with limited rights opened it for a version.
+    /// Whether a caller with limited permissions opened it for a version.
     pub is_by_tenant: bool,
     pub closed_at: Option<Timestamp>,
     pub items: Items,
@@ -63,7 +63,7 @@ pub struct Item {
     /// Identifies the item within its case. A secret's key starts with its ID.
     pub key: Arc<str>,
     pub kind: ItemKind,
-    /// The name or pattern over which a caller needs rights. For a secret, this is its name.
+    /// The name or pattern over which a caller needs permissions. For a secret, this is its name.
     pub scope: Arc<str>,
     pub reason: Arc<Reason>,
     /// The exposed versions and their exposed parts, both sorted.
@@ -82,7 +82,7 @@ pub struct Item {
 
 words!(
     /// A `duplicate` is a secret that merely has the same value as an exposed one. A `creation`
-    /// is a credential, right or workload from the subject, and a `key` belongs to the cluster.
+    /// is a credential, permission or workload from the subject, and a `key` belongs to the cluster.
     ItemKind, "kind": Access "access", Gap "gap", Creation "creation", Key "key", Config "config",
     Certificates "certificates", Secret "secret", Duplicate "duplicate"
 );
@@ -176,22 +176,22 @@ impl Subject {
         if let Self::Identity(name) | Self::Token(_, name) = self { Some(name) } else { None }
     }
 
-    /// Returns the kind of object whose rights guard the items. A person's items reveal bindings.
+    /// Returns the kind of object whose permissions guard the items. A person's items reveal bindings.
     pub fn guard(&self) -> Kind {
         if self.identity().is_some() { Kind::Access } else { Kind::Secret }
     }
 
-    /// Returns the rights that are needed to see (`See`) or close (`Write`) an item.
-    pub(crate) fn rights_over(
+    /// Returns the permissions that are needed to see (`See`) or close (`Write`) an item.
+    pub(crate) fn permissions_over(
         &self,
         verb: Verb,
         item: &Item,
-    ) -> impl Iterator<Item = RequiredRight> {
+    ) -> impl Iterator<Item = RequiredPermission> {
         let is_cluster_wide = verb == Verb::Write && &*item.scope == "*";
         let kind = if is_cluster_wide { Kind::Access } else { self.guard() };
         let comparison = (item.kind == ItemKind::Duplicate)
-            .then(|| RequiredRight::on_all(Verb::Read, Kind::Secret));
-        [RequiredRight::new(verb, kind, Arc::clone(&item.scope))].into_iter().chain(comparison)
+            .then(|| RequiredPermission::on_all(Verb::Read, Kind::Secret));
+        [RequiredPermission::new(verb, kind, Arc::clone(&item.scope))].into_iter().chain(comparison)
     }
 }
 
@@ -260,10 +260,12 @@ impl Reason {
     }
 }
 
-impl Rights {
+impl Permissions {
     pub fn may_see_item(&self, subject: &Subject, item: &Item) -> bool {
         self.is_root()
-            || subject.rights_over(Verb::See, item).all(|need| self.binding_for(&need).is_some())
+            || subject
+                .permissions_over(Verb::See, item)
+                .all(|need| self.binding_for(&need).is_some())
     }
 
     /// Returns whether the caller may know that a case exists.

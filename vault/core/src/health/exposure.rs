@@ -1,7 +1,7 @@
 //! The checklists of open cases, and a reminder about nodes that were removed by force.
 
 use super::{Topic, Warning, warning};
-use crate::access::{Kind, Rights, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::id::NodeId;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -29,11 +29,11 @@ struct Checklist {
 }
 
 impl State {
-    pub fn exposure_facts(&self, rights: &Rights, now: Timestamp) -> ExposureFacts {
+    pub fn exposure_facts(&self, permissions: &Permissions, now: Timestamp) -> ExposureFacts {
         let mut facts = ExposureFacts::default();
         for case in self.exposure().open_cases() {
             let visible =
-                case.items.values().filter(|item| rights.may_see_item(&case.subject, item));
+                case.items.values().filter(|item| permissions.may_see_item(&case.subject, item));
             let (closed, mut open): (Vec<_>, Vec<_>) =
                 visible.partition(|item| item.state.is_closed());
             if open.is_empty() {
@@ -43,7 +43,7 @@ impl State {
             open.sort_by_key(|item| (item.kind, item.name()));
             facts.cases.push(Checklist {
                 number: case.number,
-                title: rights.case_title(case).to_owned(),
+                title: permissions.case_title(case).to_owned(),
                 open: open.iter().map(|item| format!("{} ({})", item.name(), item.state)).collect(),
                 total: open.len().saturating_add(closed.len()),
             });
@@ -51,7 +51,7 @@ impl State {
 
         for (id, node) in &self.exposure().removed_nodes {
             let is_recent = now.since(node.at) < REMINDER_NS;
-            if node.is_suspect && is_recent && rights.may(Verb::Remove, Kind::Node, "") {
+            if node.is_suspect && is_recent && permissions.may(Verb::Remove, Kind::Node, "") {
                 facts.suspect_nodes.push((*id, node.hostname.clone()));
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coffer_pki::validity::Validity;
 
 use super::{ManagerFacts, StoredCertificate};
-use crate::access::{Kind, Rights, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::limits::ROOT_WARN_SECS;
 use crate::state::State;
 use crate::workload::limits::SIGNER_WARN_SECS;
@@ -42,9 +42,14 @@ pub struct Timeline {
 
 impl Timeline {
     /// Collects the certificates in use. It visits every node, task and record.
-    pub fn of(state: &State, rights: &Rights, stored: &[StoredCertificate], now_secs: u64) -> Self {
+    pub fn of(
+        state: &State,
+        permissions: &Permissions,
+        stored: &[StoredCertificate],
+        now_secs: u64,
+    ) -> Self {
         let mut timeline = Self { now_secs, entries: Vec::new(), is_truncated: false };
-        let can_see = |kind| rights.require_some(Verb::See, kind).is_ok();
+        let can_see = |kind| permissions.require_some(Verb::See, kind).is_ok();
 
         if can_see(Kind::Cluster) {
             timeline.add_roots(state);
@@ -54,13 +59,13 @@ impl Timeline {
         }
         if can_see(Kind::Cert) {
             timeline.add_workload_cas(state);
-            timeline.add_services(state, rights);
-            timeline.add_issued(state, rights);
+            timeline.add_services(state, permissions);
+            timeline.add_issued(state, permissions);
         }
 
         for certificate in stored {
             let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
-            if Kind::parse(kind).is_ok_and(|kind| rights.may(Verb::See, kind, name)) {
+            if Kind::parse(kind).is_ok_and(|kind| permissions.may(Verb::See, kind, name)) {
                 timeline.entries.push(TimelineEntry {
                     needs_attention: now_secs > certificate.late_secs(),
                     ..entry("stored", name, &certificate.object, certificate.validity)
@@ -139,14 +144,14 @@ impl Timeline {
     }
 
     /// Adds one entry for each grant of a service or volume, from what its tasks really hold.
-    fn add_services(&mut self, state: &State, rights: &Rights) {
+    fn add_services(&mut self, state: &State, permissions: &Permissions) {
         for service in state.services().iter() {
             let mut grants: BTreeMap<_, (BTreeMap<_, _>, bool)> = BTreeMap::new();
             let certificates = state
                 .task_certificates(service)
                 .filter_map(|certificate| Some((certificate.record?, certificate)));
             for (record, certificate) in
-                certificates.filter(|(record, _)| rights.can_see_certificate(record))
+                certificates.filter(|(record, _)| permissions.can_see_certificate(record))
             {
                 let (records, is_failing) = grants.entry(&certificate.grant.target).or_default();
                 records.insert(record.position(), record);
@@ -167,7 +172,7 @@ impl Timeline {
 
     /// Adds the certificates that are held outside the cluster. As in the warnings, a later
     /// certificate for the same names counts as a renewal.
-    fn add_issued(&mut self, state: &State, rights: &Rights) {
+    fn add_issued(&mut self, state: &State, permissions: &Permissions) {
         let mut acme = BTreeMap::new();
         let mut manual = BTreeMap::new();
 
@@ -179,7 +184,7 @@ impl Timeline {
             };
 
             let is_in_use = state.certificate_status(record, self.now_secs).is_in_use();
-            if !is_in_use || !rights.can_see_certificate(record) {
+            if !is_in_use || !permissions.can_see_certificate(record) {
                 continue;
             }
 

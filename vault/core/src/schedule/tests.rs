@@ -534,7 +534,7 @@ fn network_permission_is_needed_to_join_or_change_aliases() {
         ),
     ] {
         assert_eq!(
-            bench.state.required_rights(&action, Timestamp::default()).len(),
+            bench.state.required_permissions(&action, Timestamp::default()).len(),
             right_count,
             "{action:?}"
         );

@@ -71,7 +71,7 @@ pub enum ScheduleError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotation {
     pub schedule: Schedule,
-    /// The caller whose rights the schedule uses, or `None` for root.
+    /// The caller whose permissions the schedule uses, or `None` for root.
     pub author: Option<Approver>,
     /// The caller who set the schedule. Its sponsors follow. Empty for root.
     pub set_by: Vec<SubjectName>,

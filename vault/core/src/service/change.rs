@@ -37,21 +37,21 @@ pub fn describe_root_only_change(
     requested: Option<&ServiceSpec>,
 ) -> Option<String> {
     // Check the previous spec too, because a manual or automatic rollback restores it.
-    let rights = |service: &Service| {
+    let permissions = |service: &Service| {
         let previous = || service.previous.as_deref().and_then(describe_root_access);
         describe_root_access(&service.spec).or_else(previous)
     };
-    if let Some((service, rights)) =
-        existing.and_then(|existing| Some((existing, rights(existing)?)))
+    if let Some((service, permissions)) =
+        existing.and_then(|existing| Some((existing, permissions(existing)?)))
     {
         let name = &service.spec.name;
         return Some(format!(
-            "change service {name}: its tasks {rights}, or did before its last change. Retry as root, or create a new service without that option"
+            "change service {name}: its tasks {permissions}, or did before its last change. Retry as root, or create a new service without that option"
         ));
     }
-    let rights = requested.and_then(describe_root_access)?;
+    let permissions = requested.and_then(describe_root_access)?;
     Some(format!(
-        "let tasks {rights}: this can give them root access to the node. Retry as root, or omit the option"
+        "let tasks {permissions}: this can give them root access to the node. Retry as root, or omit the option"
     ))
 }
 

@@ -1,7 +1,7 @@
 //! Volumes: secrets for containers and systemd units that Coffer does not run.
 //!
 //! A volume has a name, grants and a placement. It is stored in the table of services, as
-//! [`Mode::Volume`], and its copy on a node in the table of tasks, so that names, rights, quotas,
+//! [`Mode::Volume`], and its copy on a node in the table of tasks, so that names, permissions, quotas,
 //! holders and certificates work alike for both. Unlike a task, a copy has no process, is updated
 //! in place, and stays on a node that is drained or down.
 //!

@@ -4,7 +4,7 @@ pub(super) mod authorize;
 pub(super) mod effects;
 pub(super) mod leftovers;
 pub(super) mod policy_file;
-pub(super) mod required_rights;
+pub(super) mod required_permissions;
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl State {
             }
             next.set_index(self.index);
             next.record_former_logins(&self.policy);
-            // Advance the catalog index, because rights affect its listings and clients ignore a
+            // Advance the catalog index, because permissions affect its listings and clients ignore a
             // response whose index has not changed.
             self.catalog_index = self.index;
         }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use super::command::{Outcome, Refusal};
 use super::{Stamp, State};
 use crate::access::{
-    Author, Identity, Kind, Policy, PolicyChange, RefusalKind, RequiredRight, Verb, add_authors,
+    Author, Identity, Kind, Policy, PolicyChange, RefusalKind, RequiredPermission, Verb,
+    add_authors,
 };
 use crate::acme::{Acme, AcmeAction, ClientChange, ClientStep, ExternalKey, KeyBlock, KeyStatus};
 use crate::audit::ClusterAction;
@@ -49,19 +50,22 @@ impl State {
         }
     }
 
-    pub(super) fn rights_for_acme_action(&self, action: &AcmeAction) -> Vec<RequiredRight> {
+    pub(super) fn permissions_for_acme_action(
+        &self,
+        action: &AcmeAction,
+    ) -> Vec<RequiredPermission> {
         match action {
-            AcmeAction::CreateKey { key, .. } => key.spec.required_rights().collect(),
+            AcmeAction::CreateKey { key, .. } => key.spec.required_permissions().collect(),
             AcmeAction::RemoveKey(id) => {
-                Vec::from_iter(self.acme.key(*id).map(|key| RequiredRight {
+                Vec::from_iter(self.acme.key(*id).map(|key| RequiredPermission {
                     id: Some(*id),
-                    ..RequiredRight::new(Verb::Remove, Kind::Cert, key.spec.scope())
+                    ..RequiredPermission::new(Verb::Remove, Kind::Cert, key.spec.scope())
                 }))
             }
-            AcmeAction::ResumeKey(_) => vec![RequiredRight::on_all(Verb::Write, Kind::Cert)],
+            AcmeAction::ResumeKey(_) => vec![RequiredPermission::on_all(Verb::Write, Kind::Cert)],
             // Only a manager that has verified the client's signature proposes this.
             AcmeAction::Client(_) | AcmeAction::Revoke(..) => {
-                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)]
             }
         }
     }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::{Stamp, State};
-use crate::access::{Kind, Rights, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::catalog::registration::Registration;
 use crate::catalog::{CatalogNode, Check, Health, Instance, labels, listing};
 use crate::id::NodeId;
@@ -61,20 +61,23 @@ impl State {
     }
 
     /// Returns the instances of all services that the caller may see.
-    pub fn visible_instances(&self, rights: &Rights) -> impl Iterator<Item = Instance> {
-        let services = rights.list(Kind::Service, &self.services, None);
+    pub fn visible_instances(&self, permissions: &Permissions) -> impl Iterator<Item = Instance> {
+        let services = permissions.list(Kind::Service, &self.services, None);
         services
             .flat_map(|service| self.task_instances(service))
-            .chain(self.visible_registered_instances(rights))
+            .chain(self.visible_registered_instances(permissions))
     }
 
     /// Returns the tags of each service that has an instance and that the caller may see.
-    pub fn catalog_services(&self, rights: &Rights) -> BTreeMap<String, BTreeSet<String>> {
-        let services = rights.list(Kind::Service, &self.services, None);
+    pub fn catalog_services(
+        &self,
+        permissions: &Permissions,
+    ) -> BTreeMap<String, BTreeSet<String>> {
+        let services = permissions.list(Kind::Service, &self.services, None);
         // All tasks of a service have the same tags.
         let tasks = services.filter_map(|service| self.task_instances(service).next());
         let mut instances: Vec<_> =
-            tasks.chain(self.visible_registered_instances(rights)).collect();
+            tasks.chain(self.visible_registered_instances(permissions)).collect();
         listing::shrink(&mut instances);
         let mut tags_by_service = BTreeMap::<_, BTreeSet<_>>::new();
         for instance in instances {
@@ -87,8 +90,8 @@ impl State {
     }
 
     /// Returns the cluster's nodes in name order, if the caller may see nodes.
-    pub fn catalog_nodes(&self, rights: &Rights) -> Vec<CatalogNode> {
-        if !rights.may(Verb::See, Kind::Node, "*") {
+    pub fn catalog_nodes(&self, permissions: &Permissions) -> Vec<CatalogNode> {
+        if !permissions.may(Verb::See, Kind::Node, "*") {
             return Vec::new();
         }
         let mut nodes: Vec<_> = self.nodes().filter_map(|node| CatalogNode::of(node)).collect();
@@ -111,10 +114,13 @@ impl State {
         }
     }
 
-    fn visible_registered_instances(&self, rights: &Rights) -> impl Iterator<Item = Instance> {
+    fn visible_registered_instances(
+        &self,
+        permissions: &Permissions,
+    ) -> impl Iterator<Item = Instance> {
         let names = self.registrations().names().filter(|name| {
             self.services.by_name(name).is_none()
-                && rights.may(Verb::See, Kind::Service, name.as_str())
+                && permissions.may(Verb::See, Kind::Service, name.as_str())
         });
         names.flat_map(|name| self.registered_instances(name))
     }

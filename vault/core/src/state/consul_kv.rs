@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::event::EventAction;
 use super::{Stamp, State};
-use crate::access::{AccessRefusal, Kind, Rights, Verb};
+use crate::access::{AccessRefusal, Kind, Permissions, Verb};
 use crate::consul_kv::{
     ENTRY_BYTES, KeyAction, KeyPrefix, KeyPut, LISTING_BYTES_MAX, SCANNED_KEYS_MAX, is_key, key_of,
 };
@@ -39,24 +39,24 @@ impl State {
     }
 
     /// Returns the index of the visible keys whose configs' names start with `path`.
-    pub fn prefix_index(&self, rights: &Rights, path: &Folded) -> u64 {
-        let visible = rights.list_under(Kind::Config, self.configs(), path, None);
+    pub fn prefix_index(&self, permissions: &Permissions, path: &Folded) -> u64 {
+        let visible = permissions.list_under(Kind::Config, self.configs(), path, None);
         let indexes = visible.take(SCANNED_KEYS_MAX).map(|config| config.meta.version_index);
         indexes.fold(self.key_deletion_index.max(1), u64::max)
     }
 
-    /// Lists the keys under `path` on which the caller has the right `verb`, each with its config.
+    /// Lists the keys under `path` on which the caller has the permission `verb`, each with its config.
     /// Keys are cut after the next `separator`, and values count toward the limit if they are read.
     pub fn list_keys<'a>(
         &'a self,
-        rights: &Rights,
+        permissions: &Permissions,
         verb: Verb,
         path: &'a Folded,
         separator: &str,
     ) -> Result<Vec<(&'a str, &'a Secret)>, AccessRefusal> {
         let mut keys = Vec::<(&str, &Secret)>::new();
         let mut bytes = 0_usize;
-        let visible = rights.list_under(Kind::Config, self.configs(), path, None);
+        let visible = permissions.list_under(Kind::Config, self.configs(), path, None);
 
         for (scanned, config) in visible.enumerate() {
             let name = config.name.as_str();
@@ -65,7 +65,7 @@ impl State {
             let key = key_of(config).strip_suffix(suffix).unwrap_or_default();
 
             let is_new = keys.last().is_none_or(|(last, _)| *last != key);
-            if is_new && rights.may(verb, Kind::Config, name) {
+            if is_new && permissions.may(verb, Kind::Config, name) {
                 let current = config.current_version().filter(|_| verb == Verb::Read);
                 let sizes = [
                     ENTRY_BYTES,
@@ -200,7 +200,7 @@ fn require_index(cas: Option<u64>, index: u64) -> Result<(), Refusal> {
 
 fn require_replaceable(config: &Secret, number: u32) -> Result<(), AccessRefusal> {
     let name = &config.name;
-    // Changing a template needs more rights than a write of a key checks.
+    // Changing a template needs more permissions than a write of a key checks.
     check_key_settings(Class::Config, name, config.is_template, VersionLimit::ONE)?;
     if config.canary > 0 {
         return Err(invalid(format!(

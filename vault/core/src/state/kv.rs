@@ -7,7 +7,7 @@ mod versions;
 
 use super::event::EventAction;
 use super::{Stamp, State};
-use crate::access::{Kind, RequiredRight, Verb};
+use crate::access::{Kind, RequiredPermission, Verb};
 use crate::consul_kv;
 use crate::kv::{Key, KvAction, Put, RulesChange, invalid};
 use crate::labels::Labels;
@@ -35,10 +35,10 @@ impl State {
         }
     }
 
-    /// Returns the rights that an action requires. They are the same as for the equivalent
+    /// Returns the permissions that an action requires. They are the same as for the equivalent
     /// `SecretAction`, but the first one identifies the secret by name, so that a denial is never
     /// reported as "not found".
-    pub(super) fn required_rights_for_kv(&self, action: &KvAction) -> Vec<RequiredRight> {
+    pub(super) fn required_permissions_for_kv(&self, action: &KvAction) -> Vec<RequiredPermission> {
         let (verb, key, extra) = match action {
             KvAction::Put(put) => {
                 let ids = [put.key.id].into_iter();
@@ -47,7 +47,7 @@ impl State {
                     .origin
                     .is_some_and(|origin| origin.is_destroyed || origin.deleted_at.is_some())
                 {
-                    extra.push(RequiredRight::new(
+                    extra.push(RequiredPermission::new(
                         Verb::Remove,
                         Kind::Secret,
                         put.key.name.shared(),
@@ -61,11 +61,11 @@ impl State {
             KvAction::Mark(key, ..) | KvAction::Remove(key) => {
                 (Verb::Remove, key, Vec::from_iter(self.need_for_api_secret(key.id)))
             }
-            KvAction::ConfigureMount(change) => return vec![change.name.right(Verb::Write)],
-            KvAction::Unmount(name, _) => return vec![name.right(Verb::Remove)],
+            KvAction::ConfigureMount(change) => return vec![change.name.permission(Verb::Write)],
+            KvAction::Unmount(name, _) => return vec![name.permission(Verb::Remove)],
         };
-        let secret_right = RequiredRight::new(verb, Kind::Secret, key.name.shared());
-        [secret_right]
+        let secret_permission = RequiredPermission::new(verb, Kind::Secret, key.name.shared());
+        [secret_permission]
             .into_iter()
             .chain(extra.into_iter().filter(|need| need.id != Some(key.id)))
             .collect()

@@ -11,7 +11,7 @@ pub(super) mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::access::required_rights::on_certificates;
+use super::access::required_permissions::on_certificates;
 use super::secret::granted_files::require_servable;
 use super::{Stamp, State, no_version, not_found};
 use crate::access::{Approver, RefusalKind, Verb, add_authors};
@@ -441,7 +441,7 @@ impl State {
         now: Timestamp,
     ) -> Option<Approver> {
         let author = service.changed_by.clone()?;
-        let rights = self.policy.rights_of_approver(Some(&author), now);
+        let permissions = self.policy.permissions_of_approver(Some(&author), now);
         // A grant of one field or of a pinned version is not the same access as that to the secret.
         let current = &service.spec.task;
         let is_kept = |grant: &Grant| {
@@ -449,9 +449,9 @@ impl State {
         };
         let mut regained = previous_spec.task.grants.iter().filter(|grant| !is_kept(grant));
         let lacks_value =
-            regained.any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()));
+            regained.any(|grant| !permissions.may(Verb::Use, grant.class, grant.name.as_str()));
         let lacks_profile = previous_spec.task.certificates != service.spec.task.certificates
-            && on_certificates(previous_spec).any(|need| rights.require(&need).is_err());
+            && on_certificates(previous_spec).any(|need| permissions.require(&need).is_err());
         (lacks_value || lacks_profile).then_some(author)
     }
 

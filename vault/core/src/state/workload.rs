@@ -9,7 +9,7 @@ use coffer_pki::workload::{Reason, Revocation, Serial};
 
 use super::command::{ObjectKind, Outcome, Refusal};
 use super::{Stamp, State, not_found};
-use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
+use crate::access::{Kind, RefusalKind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::exposure::ClusterKey;
 use crate::id::{ObjectId, ServiceId};
@@ -27,8 +27,8 @@ pub use tasks::{TaskCertificatePlan, TaskCertificateState};
 /// The number of services that an error lists.
 const SERVICES_SHOWN: usize = 5;
 
-impl RequiredRight {
-    /// Returns the rights required to get a certificate from a profile, for a service if one is
+impl RequiredPermission {
+    /// Returns the permissions required to get a certificate from a profile, for a service if one is
     /// given. The `default` profile is open to everyone who may use the service's name.
     pub fn to_certify<'a>(
         profile: &'a str,
@@ -62,26 +62,29 @@ impl State {
         Arc::make_mut(&mut self.workload)
     }
 
-    pub(super) fn required_rights_for_cert(&self, action: &CertAction) -> Vec<RequiredRight> {
+    pub(super) fn required_permissions_for_cert(
+        &self,
+        action: &CertAction,
+    ) -> Vec<RequiredPermission> {
         match action {
             CertAction::Record(record, None) if record.request.holder == Holder::User => {
                 let CertificateRequest { profile, variables, .. } = &record.request;
-                RequiredRight::to_certify(profile, variables.service.as_deref()).collect()
+                RequiredPermission::to_certify(profile, variables.service.as_deref()).collect()
             }
             CertAction::Revoke(serial, _) => {
                 let scope = self.workload.certificate(*serial).map(|record| record.request.scope());
-                let unlisted = || RequiredRight::on_all(Verb::Write, Kind::Cert);
+                let unlisted = || RequiredPermission::on_all(Verb::Write, Kind::Cert);
                 vec![scope.map_or_else(unlisted, |name| {
-                    RequiredRight::new(Verb::Remove, Kind::Cert, name)
+                    RequiredPermission::new(Verb::Remove, Kind::Cert, name)
                 })]
             }
-            CertAction::Release(..) => vec![RequiredRight::on_all(Verb::Write, Kind::Cert)],
+            CertAction::Release(..) => vec![RequiredPermission::on_all(Verb::Write, Kind::Cert)],
             CertAction::Renew(id) => {
-                vec![RequiredRight::new(Verb::Write, Kind::Service, self.holder_name(*id))]
+                vec![RequiredPermission::new(Verb::Write, Kind::Service, self.holder_name(*id))]
             }
             CertAction::PutProfile(..) | CertAction::RemoveProfile(_) => {
                 let purpose = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
-                vec![RequiredRight::on_all(Verb::Write, Kind::Cert).with_action(purpose)]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cert).with_action(purpose)]
             }
             CertAction::Record(..)
             | CertAction::Report(..)
@@ -89,7 +92,7 @@ impl State {
             | CertAction::Advance(_)
             | CertAction::Abort(_)
             | CertAction::RequestCa(..)
-            | CertAction::Sweep(_) => vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)],
+            | CertAction::Sweep(_) => vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)],
         }
     }
 

@@ -56,7 +56,7 @@ fn invalid<T>(text: impl Into<String>) -> Result<T, AccessRefusal> {
 
 impl Profile {
     /// Returns the `default` profile. Every name in it contains the service's name as a whole
-    /// label, so the rights on service names keep teams apart.
+    /// label, so the permissions on service names keep teams apart.
     pub(super) fn built_in() -> Self {
         let dns =
             [("", ""), ("", ".localhost"), ("", ".coffer.internal"), (".", ".coffer.internal")];

@@ -102,7 +102,7 @@ impl Variables {
 }
 
 impl CertificateRequest {
-    /// Returns the name that rights on the certificate are checked against.
+    /// Returns the name that permissions on the certificate are checked against.
     pub fn scope(&self) -> &str {
         self.variables.service.as_deref().unwrap_or(&self.profile)
     }

@@ -1,12 +1,12 @@
 //! Checks a caller's permissions when a call arrives and for as long as its stream stays open. The
-//! decisions are made by `Rights`.
+//! decisions are made by `Permissions`.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{
-    AccessRefusal, Call, CallRule, Caller, Kind, RefusalKind, RequiredRight, Rights, Verb,
+    AccessRefusal, Call, CallRule, Caller, Kind, Permissions, RefusalKind, RequiredPermission, Verb,
 };
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::State;
@@ -27,7 +27,7 @@ use crate::node::Daemon;
 
 /// How long to wait for the latest permissions during a call that does not need a majority. After
 /// this time, the manager's local copy is used.
-const FRESH_RIGHTS_TIMEOUT: Duration = Duration::from_secs(1);
+const FRESH_PERMISSIONS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often permissions are rechecked on an idle stream.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -39,7 +39,7 @@ pub(super) const MAJORITY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The result of checking a caller's permissions.
 #[derive(Default)]
 pub(super) struct Admission {
-    pub rights: Rights,
+    pub permissions: Permissions,
     /// The log index of the latest state, if the check caught up to it. The handler then does not
     /// have to catch up again.
     pub newest: Option<u64>,
@@ -66,13 +66,13 @@ pub(super) async fn admit(
         (Err(error), _) => return Err(error.into()),
     };
 
-    let check_rights = |newest| {
-        let rights = manager.rights_now(Some(actor));
-        Admission { refused: require(&rights, rule).or_status().err(), rights, newest }
+    let check_permissions = |newest| {
+        let permissions = manager.permissions_now(Some(actor));
+        Admission { refused: require(&permissions, rule).or_status().err(), permissions, newest }
     };
 
     if is_authorized_when_applied(call) {
-        let admission = check_rights(None);
+        let admission = check_permissions(None);
         if admission.refused.is_none() {
             return Ok(admission);
         }
@@ -81,7 +81,7 @@ pub(super) async fn admit(
     let newest = if allows_stale(call, freshness, is_remote) {
         // Box this rare path, so that it does not enlarge every call's future.
         let caught_up =
-            Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
+            Box::pin(timeout(FRESH_PERMISSIONS_TIMEOUT, manager.consensus().catch_up())).await;
         caught_up.ok().and_then(Result::ok)
     } else if call == Call::KvGet {
         let manager = Arc::clone(&manager);
@@ -93,7 +93,7 @@ pub(super) async fn admit(
         Some(manager.catch_up().await?)
     };
 
-    Ok(check_rights(newest))
+    Ok(check_permissions(newest))
 }
 
 /// Returns whether a call can be allowed based on local state, because it reads nothing and is
@@ -127,18 +127,24 @@ fn is_node_local(call: Call) -> bool {
     matches!(call, Call::ClusterStatus | Call::AuditQuery | Call::AuditVerify)
 }
 
-fn require(rights: &Rights, rule: CallRule) -> Result<(), AccessRefusal> {
+fn require(permissions: &Permissions, rule: CallRule) -> Result<(), AccessRefusal> {
     match rule {
-        CallRule::Right(verb, kind) => rights.require_some(verb, kind),
-        CallRule::Admin(reason) => rights.require_login().and_then(|()| {
-            rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cluster)).map_err(|_| {
-                let allowed =
-                    if rights.identity().is_some() { "root and admins over '*'" } else { "root" };
-                RefusalKind::Denied
-                    .with_message(format!("only {allowed} may do this: {reason}. Retry as root"))
-            })
+        CallRule::Permission(verb, kind) => permissions.require_some(verb, kind),
+        CallRule::Admin(reason) => permissions.require_login().and_then(|()| {
+            permissions.require(&RequiredPermission::on_all(Verb::Write, Kind::Cluster)).map_err(
+                |_| {
+                    let allowed = if permissions.identity().is_some() {
+                        "root and admins over '*'"
+                    } else {
+                        "root"
+                    };
+                    RefusalKind::Denied.with_message(format!(
+                        "only {allowed} may do this: {reason}. Retry as root"
+                    ))
+                },
+            )
         }),
-        CallRule::Authenticated => rights.require_login(),
+        CallRule::Authenticated => permissions.require_login(),
         CallRule::Root(_)
         | CallRule::Socket
         | CallRule::Login
@@ -176,23 +182,23 @@ impl Reader {
 
     /// Returns the caller's permissions in `state`. The daemon's own user has all of them, because
     /// it could read the daemon's memory anyway.
-    pub(super) fn rights_in(&self, state: &State) -> Rights {
+    pub(super) fn permissions_in(&self, state: &State) -> Permissions {
         if self.actor.caller.is_some_and(Caller::owns_daemon) {
-            return Rights::root();
+            return Permissions::root();
         }
-        state.rights(Some(&self.actor), self.manager.now())
+        state.permissions(Some(&self.actor), self.manager.now())
     }
 
     /// Returns the caller's permissions in this manager's current state.
-    pub(super) fn rights(&self) -> Rights {
-        self.rights_in(&self.manager.consensus().view().state)
+    pub(super) fn permissions(&self) -> Permissions {
+        self.permissions_in(&self.manager.consensus().view().state)
     }
 
     /// Wraps a stream so that it fails once the caller loses permission to read it.
     pub(super) fn while_allowed<T: Send + 'static>(
         self,
         source: impl Stream<Item = Result<T, Status>> + Send + 'static,
-        require: impl Fn(&Rights) -> Result<(), AccessRefusal> + Send + Sync + 'static,
+        require: impl Fn(&Permissions) -> Result<(), AccessRefusal> + Send + Sync + 'static,
     ) -> ResponseStream<T> {
         let source: ResponseStream<T> = Box::pin(source);
         if self.actor.caller.is_some_and(Caller::owns_daemon) {
@@ -209,12 +215,12 @@ impl Reader {
     async fn next_allowed<T>(
         &mut self,
         source: &mut ResponseStream<T>,
-        require: &(impl Fn(&Rights) -> Result<(), AccessRefusal> + Sync),
+        require: &(impl Fn(&Permissions) -> Result<(), AccessRefusal> + Sync),
     ) -> Option<Result<T, Status>> {
         loop {
             let next = timeout(RECHECK_INTERVAL, source.next()).await;
             let confirmed = self.require_majority().await;
-            match (confirmed.and_then(|()| require(&self.rights()).or_status()), next) {
+            match (confirmed.and_then(|()| require(&self.permissions()).or_status()), next) {
                 (Err(status), _) => return Some(Err(status)),
                 (Ok(()), Ok(next)) => return next,
                 (Ok(()), Err(_)) => {}
@@ -263,14 +269,14 @@ impl Daemon {
     pub(super) fn view_for<T>(
         &self,
         request: &Request<T>,
-    ) -> impl Future<Output = Result<(Arc<Manager>, View, Rights), Status>> + use<T> {
+    ) -> impl Future<Output = Result<(Arc<Manager>, View, Permissions), Status>> + use<T> {
         let reader = Reader::from_request(self, request);
         let freshness = read_consistency::requested_freshness(request);
         async move {
             let reader = reader?;
             let view = reader.manager.read_as(freshness).await?;
-            let rights = reader.rights_in(&view.state);
-            Ok((reader.manager, view, rights))
+            let permissions = reader.permissions_in(&view.state);
+            Ok((reader.manager, view, permissions))
         }
     }
 }

@@ -2,7 +2,7 @@
 //! client calls checks its key and enforces the windows. Any other manager only passes messages on.
 
 use coffer_agent::attach::{TaskStreams, forward_input};
-use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::limits::{ATTACH_CHUNK_BYTES, ATTACH_QUEUE_MAX};
 use coffer_core::node::Role;
@@ -36,21 +36,21 @@ pub(super) async fn serve_client(
     mut request: Request<Streaming<AttachInput>>,
 ) -> Result<Response<ResponseStream<AttachOutput>>, Status> {
     let (task_id, key) = read_request(request.get_mut()).await?;
-    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let (manager, view, permissions) = daemon.view_for(&request).await?;
     let reader = Reader::from_request(daemon, &request)?;
 
-    // The right to read a service is not enough, since anyone who has it could race the client.
+    // The permission to read a service is not enough, since anyone who has it could race the client.
     let task = view.state.tasks().get(task_id).filter(|task| {
         let expected = view.state.task_spec(task).and_then(|spec| spec.client_digest);
         expected.is_some_and(|expected| expected == digest(&SHA256, &key).as_ref())
     });
     let task = task.ok_or_else(|| Status::not_found("no task is waiting for this client"))?;
-    let service = rights.find_service(&view.state, task.service.as_str()).or_status()?;
+    let service = permissions.find_service(&view.state, task.service.as_str()).or_status()?;
     let id = service.id.object();
     let name = service.spec.name.to_string();
-    let required = RequiredRight::new(Verb::Read, Kind::Service, name.as_str());
-    let required = RequiredRight { id: Some(id), ..required };
-    rights.require(&required).or_status()?;
+    let required = RequiredPermission::new(Verb::Read, Kind::Service, name.as_str());
+    let required = RequiredPermission { id: Some(id), ..required };
+    permissions.require(&required).or_status()?;
 
     let holder = manager_with_offer(&manager, &view.state, task)?;
     drop(view);
@@ -70,7 +70,8 @@ pub(super) async fn serve_client(
 
     let payer = convert::payer(&request);
     daemon.spawn_for(payer, exchange(request.into_inner(), streams, queue));
-    let output = reader.while_allowed(output, move |rights: &Rights| rights.require(&required));
+    let output = reader
+        .while_allowed(output, move |permissions: &Permissions| permissions.require(&required));
     Ok(convert::response_for_named_object(output, id, &name))
 }
 

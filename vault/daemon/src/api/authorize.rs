@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use axum::body::to_bytes;
 use coffer_audit::{Record, RecordedCall};
-use coffer_core::access::{Call, CallRule, Caller, Kind, RequiredRight, Rights, Verb, may_call};
+use coffer_core::access::{Call, CallRule, Caller, Kind, RequiredPermission, Permissions, Verb, may_call};
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::ObjectId;
 use coffer_core::kv;
@@ -229,9 +229,9 @@ impl GateLayer {
             let (metered, new_reservation) = self.quotas.meter(key, limits_for(call), body)?;
             (body, reservation) = (metered, Some(new_reservation));
 
-            let Admission { rights, newest, refused } =
+            let Admission { permissions, newest, refused } =
                 admit(&self.daemon, &self.read_groups, actor, call, freshness).await?;
-            audit.rights = rights;
+            audit.permissions = permissions;
             let names_secrets = call == Call::SecretsRead || CALLS_BY_PATH.contains(&call);
             match refused {
                 Some(status) if names_secrets && status.code() == Code::PermissionDenied => {
@@ -290,7 +290,7 @@ async fn requested_secrets(daemon: &Daemon, call: Call, body: Body) -> Option<Ve
     }
     let values = ReadValuesRequest::decode(message).ok()?.values;
     let secrets = values.iter().take(READ_VALUES_MAX).filter_map(|value| {
-        Rights::root().find_secret(&state, Class::Secret, &value.reference).ok()
+        Permissions::root().find_secret(&state, Class::Secret, &value.reference).ok()
     });
     Some(secrets.map(|secret| secret.id).collect())
 }
@@ -302,7 +302,7 @@ struct CallAudit {
     /// The key that the call's usage is charged to. `None` for root and for the user of a rootless
     /// daemon, who control the daemon anyway.
     key: Option<LimitKey>,
-    rights: Rights,
+    permissions: Permissions,
 }
 
 impl CallAudit {
@@ -334,7 +334,7 @@ impl CallAudit {
         let key =
             peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
         let admitted = Admitted { actor, audited: Arc::default(), key };
-        Self { call, admitted, key, rights: Rights::default() }
+        Self { call, admitted, key, permissions: Permissions::default() }
     }
 
     /// Counts the call in the metrics, and audits it unless it was already audited through the Raft
@@ -368,26 +368,26 @@ impl CallAudit {
 
     fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {
         let detail = audit_detail(response);
-        let Some(key) = self.key else { return Attribution::of(&self.rights, None, detail) };
+        let Some(key) = self.key else { return Attribution::of(&self.permissions, None, detail) };
         if let LimitKey::Address(_) = key {
-            return Attribution::of(&Rights::default(), None, detail);
+            return Attribution::of(&Permissions::default(), None, detail);
         }
 
         // Identify the caller even if the call was rejected before permissions were loaded.
-        let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
-        let current_rights = manager.map(|manager| manager.rights_now(Some(&self.admitted.actor)));
-        let rights = current_rights.as_ref().unwrap_or(&self.rights);
+        let manager = daemon.manager().ok().filter(|_| self.permissions.subjects().next().is_none());
+        let current_permissions = manager.map(|manager| manager.permissions_now(Some(&self.admitted.actor)));
+        let permissions = current_permissions.as_ref().unwrap_or(&self.permissions);
 
         // Only a successful call was allowed by a binding.
         let allowed_call = self.call.filter(|_| code_of(response) == Code::Ok);
-        let right = allowed_call.and_then(|call| call.rule().right());
+        let permission = allowed_call.and_then(|call| call.rule().permission());
         let touched = response.extensions().get::<TouchedObjects>();
         let name = touched.and_then(|touched| touched.name.as_deref());
-        let binding = right.and_then(|(verb, kind)| match name {
-            Some(name) => rights.binding_for(&RequiredRight::new(verb, kind, name)),
-            None => rights.binding_for_some(verb, kind),
+        let binding = permission.and_then(|(verb, kind)| match name {
+            Some(name) => permissions.binding_for(&RequiredPermission::new(verb, kind, name)),
+            None => permissions.binding_for_some(verb, kind),
         });
-        Attribution::of(rights, binding, detail)
+        Attribution::of(permissions, binding, detail)
     }
 }
 
@@ -428,8 +428,8 @@ fn is_cancellable(call: Call) -> bool {
         && matches!(
             call.rule(),
             CallRule::Login
-                | CallRule::Right(Verb::See | Verb::Read, _)
-                | CallRule::Right(_, Kind::Secret | Kind::Config | Kind::Service)
+                | CallRule::Permission(Verb::See | Verb::Read, _)
+                | CallRule::Permission(_, Kind::Secret | Kind::Config | Kind::Service)
         )
 }
 

@@ -212,7 +212,7 @@ pub(super) fn classify_peer(
     }
 }
 
-/// Classifies the holder of a certificate. No certificate grants a manager's rights.
+/// Classifies the holder of a certificate. No certificate grants a manager's permissions.
 fn certified_caller(claim: &Claim, cluster: ClusterId, state: &State, now_secs: u64) -> Caller {
     let is_valid = claim.not_after_secs >= now_secs && claim.cluster == cluster.as_str();
     let id = NodeId::parse(&claim.node).ok().filter(|id| is_valid && !state.was_removed(*id));
@@ -300,7 +300,7 @@ mod tests {
         use leaf::Role::{Manager, Worker};
         let state = state();
         for (n, role, key, now, expected) in [
-            // A manager's certificate only grants a worker's rights. A manager's rights require the
+            // A manager's certificate only grants a worker's permissions. A manager's permissions require the
             // peer link.
             (1, Manager, 10, NOW, Caller::Worker),
             (1, Manager, 11, NOW, Caller::Worker),

@@ -8,7 +8,7 @@ mod waiters;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::access::{Call, Rights};
+use coffer_core::access::{Call, Permissions};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::State;
 use coffer_manager::Manager;
@@ -65,16 +65,16 @@ pub(super) fn can_block(call: Call) -> bool {
 
 impl Daemon {
     /// Like `view_for`, but first waits until `index_of` exceeds the index in `blocking`, or the
-    /// time is up. `index_of` must fail if the caller lacks the right to the result.
+    /// time is up. `index_of` must fail if the caller lacks permission for the result.
     pub(super) fn blocking_view<T, F>(
         &self,
         request: &Request<T>,
         blocking: Option<Blocking>,
         topic: Topic,
         index_of: F,
-    ) -> impl Future<Output = Result<(Arc<Manager>, View, Rights), Status>> + use<T, F>
+    ) -> impl Future<Output = Result<(Arc<Manager>, View, Permissions), Status>> + use<T, F>
     where
-        F: Fn(&State, &Rights) -> Result<u64, Status>,
+        F: Fn(&State, &Permissions) -> Result<u64, Status>,
     {
         let reader = Reader::from_request(self, request);
         let freshness = read_consistency::requested_freshness(request);
@@ -91,18 +91,18 @@ impl Daemon {
             let mut waiter = context.map(|context| Waiters::add(context, &reader, topic));
             loop {
                 let view = reader.manager.consensus().view();
-                let rights = reader.rights_in(&view.state);
-                rights.require_login().or_status()?;
+                let permissions = reader.permissions_in(&view.state);
+                permissions.require_login().or_status()?;
 
                 let must_wait =
-                    index_of(&view.state, &rights)? <= index && Instant::now() < deadline;
+                    index_of(&view.state, &permissions)? <= index && Instant::now() < deadline;
                 let wakeup = match waiter.as_mut() {
                     Some(waiter) if must_wait => waiter.wait_for_change(),
-                    _ => return Ok((reader.manager, view, rights)),
+                    _ => return Ok((reader.manager, view, permissions)),
                 };
 
                 // A view would keep old state in memory for as long as the query waits.
-                drop((view, rights));
+                drop((view, permissions));
                 timeout_at(deadline, wakeup).await.unwrap_or(Ok(()))?;
             }
         }

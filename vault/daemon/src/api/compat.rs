@@ -13,7 +13,7 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use coffer_audit::{Record, RecordedCall};
-use coffer_core::access::{Kind, Rights, Verb, bearer_key};
+use coffer_core::access::{Kind, Permissions, Verb, bearer_key};
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::cluster::balancer::Source;
 use coffer_core::node::connection_slots::LimitKey;
@@ -74,7 +74,7 @@ impl CompatServer {
     }
 
     /// Returns the sender of a request, and removes its token. A token replaces the credentials of
-    /// the connection, even if it is invalid or has fewer rights.
+    /// the connection, even if it is invalid or has fewer permissions.
     pub(super) async fn identify(&self, head: &mut Parts, peer: &Peer) -> Result<Peer, Status> {
         let token = coffer_compat_vault::take_token(&mut head.headers);
         let source = peer.source.unwrap_or_else(|| IpAddr::V4(Ipv4Addr::LOCALHOST).into());
@@ -89,38 +89,38 @@ impl CompatServer {
 
         let manager = self.daemon.manager()?;
         let Some((key, token)) = token.and_then(|token| Some((bearer_key(&token)?, token))) else {
-            return Err(self.refuse(&Rights::default(), source, "missing or malformed token"));
+            return Err(self.refuse(&Permissions::default(), source, "missing or malformed token"));
         };
 
         let look_up = || {
             let now = manager.now();
-            manager.consensus().with_state(|state| state.policy().rights_of_key(&key, now))
+            manager.consensus().with_state(|state| state.policy().permissions_of_key(&key, now))
         };
         // The local state is enough to accept a token, because the gate checks every call again.
-        let mut rights = look_up();
-        if rights.require_login_from(address).is_err() {
+        let mut permissions = look_up();
+        if permissions.require_login_from(address).is_err() {
             // Another manager may have just issued or renewed the token.
             Box::pin(manager.catch_up()).await?;
-            rights = look_up();
+            permissions = look_up();
         }
 
-        match (rights.identity(), rights.require_login_from(address)) {
+        match (permissions.identity(), permissions.require_login_from(address)) {
             (Some(identity), Ok(())) => {
                 coffer_compat_vault::attach_token(&mut head.extensions, token);
                 Ok(with_token(peer, key, LimitKey::Identity(identity.id), source))
             }
-            (Some(_), Err(refusal)) => Err(self.refuse(&rights, source, &refusal.text)),
-            (None, _) => Err(self.refuse(&rights, source, "unknown or revoked token")),
+            (Some(_), Err(refusal)) => Err(self.refuse(&permissions, source, &refusal.text)),
+            (None, _) => Err(self.refuse(&permissions, source, "unknown or revoked token")),
         }
     }
 
     /// Audits a request without a valid token. Only the audit record includes the reason.
-    fn refuse(&self, rights: &Rights, source: Source, reason: &str) -> Status {
-        self.audit_refusal(rights, source, Code::Unauthenticated, reason);
+    fn refuse(&self, permissions: &Permissions, source: Source, reason: &str) -> Status {
+        self.audit_refusal(permissions, source, Code::Unauthenticated, reason);
         Status::unauthenticated("permission denied")
     }
 
-    fn audit_refusal(&self, rights: &Rights, source: Source, code: Code, reason: &str) {
+    fn audit_refusal(&self, permissions: &Permissions, source: Source, code: Code, reason: &str) {
         let Source { address, balancer } = source;
         let code = i32::from(code);
         self.daemon.metrics().calls.increment(code);
@@ -128,17 +128,17 @@ impl CompatServer {
         let actor =
             Actor { uid: REMOTE_UID, address: Some(address), balancer, node, ..Actor::CLUSTER };
         let attribution =
-            Attribution::of(rights, None, format!("{} API: {reason}", self.adapter.name));
+            Attribution::of(permissions, None, format!("{} API: {reason}", self.adapter.name));
         let record = Record::new(self.daemon.wall_time(), actor, attribution);
         let record = Record { outcome: code.unsigned_abs(), ..record };
         // An aggregated record names one identity, so it must not count other callers' requests.
-        let key = rights
+        let key = permissions
             .identity()
             .map_or(LimitKey::Strangers, |identity| LimitKey::Identity(identity.id));
         self.daemon.record_call(RecordedCall { record, key: Some(key) });
     }
 
-    /// Returns the metrics, given the result of `identify`. The sender's right is checked against
+    /// Returns the metrics, given the result of `identify`. The sender's permission is checked against
     /// this manager's own state, because metrics matter most when there is no leader.
     pub(super) async fn metrics(&self, sender: Result<Peer, Status>) -> Result<Response, Status> {
         let sender = sender?;
@@ -147,11 +147,12 @@ impl CompatServer {
         };
         let manager = self.daemon.manager()?;
         let now = manager.now();
-        let rights = manager.consensus().with_state(|state| state.policy().rights_of_key(key, now));
+        let permissions =
+            manager.consensus().with_state(|state| state.policy().permissions_of_key(key, now));
         drop(manager);
-        if !rights.may(Verb::See, Kind::Node, "") {
+        if !permissions.may(Verb::See, Kind::Node, "") {
             let reason = "reading the metrics needs a role that may see nodes, such as viewer";
-            self.audit_refusal(&rights, source, Code::PermissionDenied, reason);
+            self.audit_refusal(&permissions, source, Code::PermissionDenied, reason);
             return Err(Status::permission_denied(reason));
         }
         let page = render_page(Arc::clone(&self.daemon)).await;
@@ -273,7 +274,7 @@ pub(super) fn is_request(bytes: &[u8]) -> bool {
     bytes.split(|byte| *byte == b' ').nth(1).is_some_and(|path| path.starts_with(PREFIX.as_bytes()))
 }
 
-/// Returns a peer that has only a token's rights. A local peer keeps its user and process for the
+/// Returns a peer that has only a token's permissions. A local peer keeps its user and process for the
 /// audit log.
 fn with_token(peer: &Peer, key: KeyDigest, counted_as: LimitKey, source: Source) -> Peer {
     Peer { proof: Some(Proof::Key(key)), counted_as, source: Some(source), ..peer.clone() }
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn token_on_the_socket_keeps_the_user_but_not_its_rights() {
+    fn token_on_the_socket_keeps_the_user_but_not_its_permissions() {
         let uid = rustix::process::geteuid().as_raw();
         let pid = Some(7);
         let counted_as = LimitKey::User(uid);

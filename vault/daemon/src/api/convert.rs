@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_audit::AuditContext;
-use coffer_core::access::{Caller, Kind, Rights, Verb};
+use coffer_core::access::{Caller, Kind, Permissions, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_MAX};
@@ -192,7 +192,12 @@ pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), R
     Ok((SecretName::parse(&spec.name)?, Labels::parse(spec.labels)?))
 }
 
-pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secret) -> v1::Secret {
+pub(super) fn value(
+    state: &State,
+    permissions: &Permissions,
+    class: Class,
+    object: &Secret,
+) -> v1::Secret {
     let counts = state.held_counts(object.id).map(|HeldCount { version, service, tasks }| {
         let existing = state.services().get(service.object());
         let is_volume = existing.is_some_and(|service| service.spec.is_volume());
@@ -231,8 +236,8 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
         current: object.current(),
         expiry: super::expiry::message(object),
         version_limit: state.version_limit(class, object).versions(),
-        holders: merge_holders(rights, holders).take(HOLDERS_SHOWN_MAX).collect(),
-        rotation: object.rotation().map(|rotation| schedules::describe(rights, rotation)),
+        holders: merge_holders(permissions, holders).take(HOLDERS_SHOWN_MAX).collect(),
+        rotation: object.rotation().map(|rotation| schedules::describe(permissions, rotation)),
         ..v1::Secret::default()
     }
 }
@@ -240,12 +245,12 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
 /// Merges holders into one entry per version and service. Services that the caller may not see
 /// share an unnamed one, because omitting them would make an object that is in use look unused.
 pub(super) fn merge_holders(
-    rights: &Rights,
+    permissions: &Permissions,
     holders: impl Iterator<Item = v1::Holder>,
 ) -> impl ExactSizeIterator<Item = v1::Holder> {
     let mut totals = BTreeMap::new();
     for v1::Holder { version, service, tasks, containers, units, is_volume, states } in holders {
-        let is_visible = rights.may(Verb::See, Kind::Service, &service);
+        let is_visible = permissions.may(Verb::See, Kind::Service, &service);
         let service = if is_visible { service } else { HIDDEN.to_owned() };
         let total = totals.entry((version, service.clone())).or_insert_with(|| v1::Holder {
             version,
@@ -265,14 +270,14 @@ pub(super) fn merge_holders(
 
 pub(super) fn value_with_versions(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     class: Class,
     object: &Secret,
     now: Timestamp,
 ) -> v1::Secret {
     // Only show sizes to callers who may read the value, because even the length of a password
     // leaks information.
-    let can_read = rights.may(Verb::Read, class, object.name.as_str());
+    let can_read = permissions.may(Verb::Read, class, object.name.as_str());
     let canary_version =
         object.pending().filter(|_| object.canary > 0).map(|version| version.number);
     let statuses = state.version_statuses(object);
@@ -307,13 +312,17 @@ pub(super) fn value_with_versions(
     v1::Secret {
         versions,
         rollback_target: state.rollback_targets(object).first().copied().unwrap_or(0),
-        ..value(state, rights, class, object)
+        ..value(state, permissions, class, object)
     }
 }
 
 /// Returns a config's data, or nothing if the caller may not read it.
-pub(super) fn data(manager: &Manager, rights: &Rights, object: &Secret) -> Result<Vec<u8>, Status> {
-    let can_read = rights.may(Verb::Read, Kind::Config, object.name.as_str());
+pub(super) fn data(
+    manager: &Manager,
+    permissions: &Permissions,
+    object: &Secret,
+) -> Result<Vec<u8>, Status> {
+    let can_read = permissions.may(Verb::Read, Kind::Config, object.name.as_str());
     let Some(version) = object.current_version().filter(|_| can_read) else {
         return Ok(Vec::new());
     };
@@ -321,9 +330,9 @@ pub(super) fn data(manager: &Manager, rights: &Rights, object: &Secret) -> Resul
     Ok(plaintext.expose().to_vec())
 }
 
-pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
+pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1::Task {
     let service_name = state.holder_name(task.service);
-    let can_read = rights.may(Verb::Read, Kind::Service, &service_name);
+    let can_read = permissions.may(Verb::Read, Kind::Service, &service_name);
     let service = state.services().get(task.service.object());
     let spec = service.and_then(|service| service.task_spec(task.spec_index));
     let node = state.node(task.node);

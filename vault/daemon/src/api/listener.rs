@@ -76,7 +76,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Creates a peer that has no rights as a local user.
+    /// Creates a peer that has no permissions as a local user.
     pub(super) fn remote(proof: Proof, counted_as: LimitKey, source: Source) -> Self {
         let proof = Some(proof);
         let source = Some(source);

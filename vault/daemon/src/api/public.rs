@@ -66,7 +66,7 @@ pub(super) struct PublicClient {
 #[derive(Clone, Copy)]
 pub(super) enum Transport {
     Tls,
-    /// TLS with a client certificate that gives no rights. Its requests cannot have passed through
+    /// TLS with a client certificate that gives no permissions. Its requests cannot have passed through
     /// a proxy that reads them, so `X-Forwarded-For` is the client's own.
     TlsWithCertificate,
     Plain,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_manager::Manager;
 use coffer_raft::View;
 use futures_util::stream;
@@ -25,7 +25,7 @@ impl Reader {
     pub(super) fn watch<T: Clone + PartialEq + Send + Sync + 'static>(
         self,
         kind: Kind,
-        read: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
+        read: impl Fn(&Manager, &View, &Permissions) -> Result<T, Status> + Send + Sync + 'static,
     ) -> ResponseStream<T> {
         self.watch_every(PAUSE_MIN, kind, read)
     }
@@ -35,11 +35,11 @@ impl Reader {
         self,
         pause: Duration,
         kind: Kind,
-        read: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
+        read: impl Fn(&Manager, &View, &Permissions) -> Result<T, Status> + Send + Sync + 'static,
     ) -> ResponseStream<T> {
-        let read = move |manager: &Manager, view: &View, rights: &Rights| {
-            rights.require_some(Verb::See, kind).or_status()?;
-            read(manager, view, rights)
+        let read = move |manager: &Manager, view: &View, permissions: &Permissions| {
+            permissions.require_some(Verb::See, kind).or_status()?;
+            read(manager, view, permissions)
         };
         Box::pin(stream::unfold(Some((self, read, None)), move |state| async move {
             let (reader, read, last) = state?;
@@ -54,7 +54,7 @@ impl Reader {
     async fn next_change<T: PartialEq>(
         &self,
         pause: Duration,
-        read: &(impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Sync),
+        read: &(impl Fn(&Manager, &View, &Permissions) -> Result<T, Status> + Sync),
         last: Option<(T, u64)>,
     ) -> Result<(T, u64), Status> {
         let (last, mut last_index) = last.unzip();
@@ -65,7 +65,7 @@ impl Reader {
                 timeout(PAUSE_MAX, applied.wait_for(|index| *index > last_index)).await.ok();
             }
             let view = self.manager.read().await?;
-            let next = read(&self.manager, &view, &self.rights_in(&view.state))?;
+            let next = read(&self.manager, &view, &self.permissions_in(&view.state))?;
             if last.as_ref() != Some(&next) {
                 return Ok((next, view.applied_index()));
             }

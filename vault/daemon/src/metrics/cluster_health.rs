@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coffer_core::access::Rights;
+use coffer_core::access::Permissions;
 use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::health::capacity::full_limits;
 use coffer_core::health::unlock::UnlockFacts;
@@ -55,7 +55,7 @@ impl ClusterHealth {
         health.facts.full_limits = full_limits(&health.view.state);
         health.facts.rotations = health.view.state.rotation_failures();
         health.facts.exposure =
-            health.view.state.exposure_facts(&Rights::root(), health.facts.time.now);
+            health.view.state.exposure_facts(&Permissions::root(), health.facts.time.now);
         health.facts.expiry = health.view.state.expiry_problems(health.facts.time.now);
         // Task status is not updated while there is no leader.
         if health.facts.has_leader {

@@ -16,7 +16,7 @@ use coffer_raft::View;
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};
 
-/// The interval between checks. Deadlines, rights and reports of held versions do not wake
+/// The interval between checks. Deadlines, permissions and reports of held versions do not wake
 /// controllers.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of steps per author in one pass, so that no author delays the others for

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coffer_core::access::{CodeDigest, PolicyChange, RefusalKind, Rights};
+use coffer_core::access::{CodeDigest, Permissions, PolicyChange, RefusalKind};
 use coffer_core::cluster::{ApiRoot, Cluster};
 use coffer_core::keys::seal::{Kind, Plaintext};
 use coffer_core::kv::ValueTooLarge;
@@ -66,10 +66,10 @@ impl GuessCharge<'_> {
 }
 
 /// Returns the rate limit key for a call, or `None` for root and the cluster itself.
-pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
-    let actor = context.actor.as_ref().filter(|_| !rights.is_root())?;
+pub(super) fn limit_key(context: &RequestContext, permissions: &Permissions) -> Option<LimitKey> {
+    let actor = context.actor.as_ref().filter(|_| !permissions.is_root())?;
     let user = || LimitKey::User(accounting_uid(actor.uid));
-    Some(rights.identity().map_or_else(user, |identity| LimitKey::Identity(identity.id)))
+    Some(permissions.identity().map_or_else(user, |identity| LimitKey::Identity(identity.id)))
 }
 
 impl Manager {
@@ -82,12 +82,12 @@ impl Manager {
         requested: &[(String, VersionRef)],
     ) -> Result<(Vec<ReadValue>, u64), AccessError> {
         let view = self.read_as(freshness).await?;
-        let rights = self.rights(&view.state, &context);
+        let permissions = self.permissions(&view.state, &context);
 
         let mut resolved = Vec::new();
         let mut bytes = 0;
         for (reference, version) in requested {
-            let secret = rights.find_secret(&view.state, Class::Secret, reference);
+            let secret = permissions.find_secret(&view.state, Class::Secret, reference);
             let secret = secret.map_err(CallError::from)?;
             let version = secret.resolve(version).ok_or_else(|| {
                 let name = secret.name.clone();
@@ -104,7 +104,7 @@ impl Manager {
         let mut unique = BTreeSet::new();
         let versions = resolved.iter().map(|(secret, version)| (secret.id, version.number));
         let versions: Vec<_> = versions.filter(|version| unique.insert(*version)).collect();
-        let index = self.record_read(context, &view.state, &rights, versions).await?;
+        let index = self.record_read(context, &view.state, &permissions, versions).await?;
 
         let mut values = Vec::with_capacity(resolved.len());
         for (secret, version) in resolved {
@@ -144,9 +144,9 @@ impl Manager {
     pub fn charge_guess(
         &self,
         context: &RequestContext,
-        rights: &Rights,
+        permissions: &Permissions,
     ) -> Result<GuessCharge<'_>, CallError> {
-        let key = limit_key(context, rights);
+        let key = limit_key(context, permissions);
         key.map_or(Ok(()), |key| self.charge_rate_limit(RateLimitKind::Guesses, key))?;
         Ok(GuessCharge { manager: self, key })
     }
@@ -155,16 +155,16 @@ impl Manager {
     pub fn remaining_allowances(
         &self,
         context: &RequestContext,
-        rights: &Rights,
+        permissions: &Permissions,
     ) -> Vec<(RateLimitKind, u64)> {
         let is_program = |key| self.consensus.with_state(|state| state.policy().is_program(key));
-        let is_program = rights.session().is_some_and(|session| is_program(&session.key));
+        let is_program = permissions.session().is_some_and(|session| is_program(&session.key));
         let kinds =
             [RateLimitKind::Reads, RateLimitKind::logins(is_program), RateLimitKind::Guesses];
         let remaining = |key| {
             kinds.map(|kind| (kind, self.rate_limits.remaining(kind, key, self.now().secs())))
         };
-        limit_key(context, rights).into_iter().flat_map(remaining).collect()
+        limit_key(context, permissions).into_iter().flat_map(remaining).collect()
     }
 
     pub(super) fn charge_rate_limit(
@@ -242,11 +242,11 @@ impl Manager {
     pub(super) fn require_audit_space(
         &self,
         context: &RequestContext,
-        rights: &Rights,
+        permissions: &Permissions,
         action: &Action,
     ) -> Result<(), Refusal> {
-        let actor = context.actor.as_ref().filter(|_| !rights.is_root());
-        let Some(delay) = actor.and_then(|actor| self.audit.delay_for(actor, rights)) else {
+        let actor = context.actor.as_ref().filter(|_| !permissions.is_root());
+        let Some(delay) = actor.and_then(|actor| self.audit.delay_for(actor, permissions)) else {
             return Ok(());
         };
         // A thief must not be able to keep the owner from revoking a token.

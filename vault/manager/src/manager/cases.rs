@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_core::access::{RefusalKind, Rights};
+use coffer_core::access::{RefusalKind, Permissions};
 use coffer_core::exposure::{CaseAction, Item, ItemKind, ItemState, Subject, matches_item};
 use coffer_core::limits::CASE_BATCH_MAX;
 use coffer_core::state::command::Action;
@@ -40,11 +40,11 @@ impl Decision {
     pub fn preview(
         self,
         state: &State,
-        rights: &Rights,
+        permissions: &Permissions,
         report: &Report,
         patterns: &[String],
     ) -> Result<Decided, CallError> {
-        let entries = select(state, rights, report, self, patterns)?;
+        let entries = select(state, permissions, report, self, patterns)?;
         let changed = entries.iter().map(|entry| entry.item.name().to_owned()).collect();
         Ok(Decided { changed, problems: Vec::new() })
     }
@@ -105,14 +105,14 @@ impl Manager {
         patterns: &[String],
         note: &str,
     ) -> Result<Decided, CallError> {
-        let rights = self.rights(state, context);
+        let permissions = self.permissions(state, context);
         let case = match &report.case {
             Some(case) if case.closed_at.is_none() || decision == Decision::Reopen => case.number,
             _ => return Err(invalid("this subject has no open case. See: coffer exposure ls")),
         };
-        let entries = select(state, &rights, report, decision, patterns)?;
+        let entries = select(state, &permissions, report, decision, patterns)?;
 
-        let duplicates = Duplicates::for_caller(&rights);
+        let duplicates = Duplicates::for_caller(&permissions);
         for step in state.case_steps(report, duplicates, self.now()) {
             self.act(Action::Case(step)).await?;
         }
@@ -157,13 +157,13 @@ impl Manager {
     pub(super) fn protect_from_exposed(
         &self,
         context: &RequestContext,
-        rights: &Rights,
+        permissions: &Permissions,
         action: &Action,
     ) -> Result<(), CallError> {
         if context.actor.is_none() || context.is_forced {
             return Ok(());
         }
-        Ok(self.consensus.with_state(|state| state.refuse_exposed(rights, action))?)
+        Ok(self.consensus.with_state(|state| state.refuse_exposed(permissions, action))?)
     }
 
     async fn act_in_order(
@@ -182,7 +182,7 @@ impl Manager {
 /// apply to.
 fn select<'a>(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     report: &'a Report,
     decision: Decision,
     patterns: &[String],
@@ -202,7 +202,7 @@ fn select<'a>(
             if is_reopening { item.state.is_settled() } else { !item.state.is_closed() };
         if is_candidate
             && patterns.iter().any(|pattern| matches(item, pattern))
-            && rights.may_see_item(&report.subject, item)
+            && permissions.may_see_item(&report.subject, item)
         {
             selected.push(entry);
         }

@@ -1,7 +1,7 @@
 //! Turns writes to Consul's keys into commands. A write is sealed for the local state, without
 //! asking the leader, and is sealed again if that state was out of date.
 
-use coffer_core::access::{Kind, RequiredRight, Verb};
+use coffer_core::access::{Kind, RequiredPermission, Verb};
 use coffer_core::consul_kv::{KeyAction, KeyPut};
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::{Plaintext, seal};
@@ -25,8 +25,8 @@ impl Manager {
         flags: u64,
         cas: Option<u64>,
     ) -> Result<bool, CallError> {
-        let required = RequiredRight::new(Verb::Write, Kind::Config, name.shared());
-        let authorize = || self.rights_now(context.actor.as_ref()).require(&required);
+        let required = RequiredPermission::new(Verb::Write, Kind::Config, name.shared());
+        let authorize = || self.permissions_now(context.actor.as_ref()).require(&required);
         // Authorize first, so that a caller cannot occupy the queue of another team's key.
         if authorize().is_err() {
             Box::pin(self.catch_up()).await?;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::environment::fields::FieldOmission;
 use coffer_core::id::ServiceId;
 use coffer_core::service::{Grant, Service};
@@ -21,15 +21,20 @@ pub(super) struct FieldFindings(Mutex<BTreeMap<ServiceId, (u64, bool)>>);
 impl Manager {
     /// Describes the fields that are left out. The reasons name variables, so they are only for a
     /// caller who could get the value.
-    pub fn field_warnings(&self, state: &State, rights: &Rights, volume: &Service) -> Vec<String> {
-        if !rights.may_see_contents(volume) {
+    pub fn field_warnings(
+        &self,
+        state: &State,
+        permissions: &Permissions,
+        volume: &Service,
+    ) -> Vec<String> {
+        if !permissions.may_see_contents(volume) {
             return Vec::new();
         }
 
         let mut warnings = Vec::new();
         for (Grant { name, .. }, omission) in self.omitted_fields(state, volume) {
             let mut verbs = [Verb::Use, Verb::Read].into_iter();
-            let may_know = verbs.any(|verb| rights.may(verb, Kind::Secret, name.as_str()));
+            let may_know = verbs.any(|verb| permissions.may(verb, Kind::Secret, name.as_str()));
             let reason = if may_know { format!(": {omission}") } else { String::new() };
             warnings.push(format!("a field of {name} is left out{reason}"));
         }

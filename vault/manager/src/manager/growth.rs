@@ -98,14 +98,14 @@ impl Manager {
         let Times { era, stamp, now, .. } = self.times();
         let index = state.index();
         let name = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
-            let mut needs = state.required_rights(action, now).into_iter();
+            let mut needs = state.required_permissions(action, now).into_iter();
             Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
         });
         let ids = name.map(|name| state.plan_purge(&name, error));
         let ids = ids.filter(|ids| !ids.is_empty()).ok_or(error)?;
 
-        let rights = state.rights(actor, now);
-        let writer = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
+        let permissions = state.permissions(actor, now);
+        let writer = permissions.subjects().next().and_then(|name| SubjectName::parse(name).ok());
         drop(state);
 
         for ids in ids.chunks(TRASH_BATCH_MAX) {
@@ -132,7 +132,7 @@ impl Manager {
             return Ok(None);
         }
 
-        let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
+        let prefixes = state.charged_prefixes(&state.permissions(actor, now), action, now);
         let (reservation, in_flight) = self.in_flight.count(growth, &prefixes);
         let total = in_flight.get(&None).copied().unwrap_or_default();
 

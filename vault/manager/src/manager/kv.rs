@@ -1,7 +1,7 @@
 //! Turns key-value requests into commands. Each command is prepared for one state of its secret,
 //! and is prepared again if another change is applied first.
 
-use coffer_core::access::{AccessRefusal, Kind, RequiredRight, Verb};
+use coffer_core::access::{AccessRefusal, Kind, RequiredPermission, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::kv::{self, Key, KvAction, MountName, Origin, Put};
@@ -44,7 +44,7 @@ pub enum KvChange {
 
 impl Manager {
     /// Changes the secret with exactly this name. `prepare` is only called if the caller has the
-    /// right `verb`, and returns `None` if there is nothing to do.
+    /// permission `verb`, and returns `None` if there is nothing to do.
     pub async fn change_key(
         &self,
         context: RequestContext,
@@ -52,8 +52,8 @@ impl Manager {
         name: &SecretName,
         prepare: impl Fn(&State, Key) -> Result<Option<KvAction>, AccessError>,
     ) -> Result<KvChange, AccessError> {
-        let required = RequiredRight::new(verb, Kind::Secret, name.shared());
-        let authorize = || self.rights_now(context.actor.as_ref()).require(&required);
+        let required = RequiredPermission::new(verb, Kind::Secret, name.shared());
+        let authorize = || self.permissions_now(context.actor.as_ref()).require(&required);
         // Authorize first, so that a caller cannot occupy the queue of another team's secret.
         if authorize().is_err() {
             Box::pin(self.catch_up()).await?;
@@ -157,8 +157,8 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         for _ in 0..SEAL_ATTEMPTS {
             let state = self.read().await?.state;
-            self.rights(&state, &context)
-                .require(&name.right(Verb::Remove))
+            self.permissions(&state, &context)
+                .require(&name.permission(Verb::Remove))
                 .map_err(Refusal::from)?;
             let action = KvAction::Unmount(name.clone(), state.plan_unmount(name)?);
             match self.act_for(context.clone(), Action::Secret(SecretAction::Kv(action))).await {

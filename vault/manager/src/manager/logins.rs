@@ -274,8 +274,10 @@ impl Manager {
         state: &State,
         change: SessionChange,
     ) -> Result<u64, CallError> {
-        let rights = self.rights(state, &context);
-        if let Some((identity, session)) = limit_key(&context, &rights).zip(rights.session()) {
+        let permissions = self.permissions(state, &context);
+        if let Some((identity, session)) =
+            limit_key(&context, &permissions).zip(permissions.session())
+        {
             let root = LimitKey::Client(*state.policy().root_ancestor(session.key).bytes());
             self.rate_limits.take_session_change(root, identity, self.now().secs())?;
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coffer_core::access::Rights;
+use coffer_core::access::Permissions;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::COST_MAX;
 use coffer_core::state::command::Action;
@@ -28,10 +28,10 @@ impl Manager {
     pub(super) async fn take_queue_slot(
         &self,
         context: &RequestContext,
-        rights: &Rights,
+        permissions: &Permissions,
         action: &Action,
     ) -> QueueSlot {
-        let Some(key) = access::limit_key(context, rights) else { return QueueSlot(None) };
+        let Some(key) = access::limit_key(context, permissions) else { return QueueSlot(None) };
         let cost = self.consensus.with_state(|state| state.cost(action));
         self.queue_slots.take(key, cost).await
     }
@@ -89,7 +89,7 @@ mod tests {
 
         let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::CLUSTER };
         let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
-        let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
+        let key = access::limit_key(&context, &manager.permissions_now(context.actor.as_ref()));
         let _busy = manager.queue_slots.take(key.unwrap(), COST_MAX).await;
         let create = |name| {
             let config = NewSecret {
@@ -114,7 +114,7 @@ mod tests {
         let manager = testing::manager(&dir).await;
         let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::CLUSTER };
         let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
-        let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
+        let key = access::limit_key(&context, &manager.permissions_now(context.actor.as_ref()));
         let busy = manager.queue_slots.take(key.unwrap(), COST_MAX).await;
         let changes = SecretChanges { is_dry_run: true, ..SecretChanges::default() };
         let mut dry_run = Box::pin(manager.change_secrets(context, &changes));

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use coffer_audit::{ReadAllowance, ReadKey, ReadKind};
-use coffer_core::access::Rights;
+use coffer_core::access::Permissions;
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::{OpenError, Plaintext, SealContext, Sealed, open_into};
@@ -36,8 +36,8 @@ impl Manager {
         secret: &Secret,
         number: u32,
     ) -> Result<Plaintext, CallError> {
-        let rights = self.rights(state, &context);
-        self.record_read(context, state, &rights, vec![(secret.id, number)]).await?;
+        let permissions = self.permissions(state, &context);
+        self.record_read(context, state, &permissions, vec![(secret.id, number)]).await?;
         let version = secret.version(number).ok_or_else(|| {
             let name = secret.name.clone();
             let version = VersionRef::Number(number);
@@ -52,23 +52,26 @@ impl Manager {
         &self,
         context: RequestContext,
         state: &State,
-        rights: &Rights,
+        permissions: &Permissions,
         versions: Vec<(ObjectId, u32)>,
     ) -> Result<u64, CallError> {
         let actor = context.actor.clone().unwrap_or(Actor::CLUSTER);
         let now = self.now();
-        let key =
-            ReadKey::new(&actor, rights.identity().map(|identity| identity.id), versions.clone());
+        let key = ReadKey::new(
+            &actor,
+            permissions.identity().map(|identity| identity.id),
+            versions.clone(),
+        );
 
         let readable = state.require_readable(&versions, now);
         let count = versions.len();
         let action = Action::Secret(SecretAction::Read(versions));
-        state.authorize(rights, &action, now).and(readable)?;
+        state.authorize(permissions, &action, now).and(readable)?;
 
         let attribute = || {
-            let needs = state.required_rights(&action, now);
-            let binding = needs.first().and_then(|need| rights.binding_for(need));
-            Attribution::of(rights, binding, String::new())
+            let needs = state.required_permissions(&action, now);
+            let binding = needs.first().and_then(|need| permissions.binding_for(need));
+            Attribution::of(permissions, binding, String::new())
         };
         let classify = || self.audit.count_repeat(&key, &actor, attribute);
         if classify() == ReadKind::Repeat {
@@ -83,7 +86,7 @@ impl Manager {
             return Ok(finish_repeat(&context, state));
         }
 
-        let allowance = self.charge_read(&context, rights, count)?;
+        let allowance = self.charge_read(&context, permissions, count)?;
         let index = Box::pin(self.act_for(context, action)).await?.index;
         self.audit.allow_repeats(key, &actor, allowance);
         // Further sources have their own bound, so that any number of clients can poll.
@@ -98,10 +101,10 @@ impl Manager {
     fn charge_read(
         &self,
         context: &RequestContext,
-        rights: &Rights,
+        permissions: &Permissions,
         values: usize,
     ) -> Result<Option<ReadAllowance>, CallError> {
-        let Some(key) = limit_key(context, rights) else { return Ok(None) };
+        let Some(key) = limit_key(context, permissions) else { return Ok(None) };
         for _ in 0..=values / VALUES_PER_READ {
             self.charge_rate_limit(RateLimitKind::Reads, key)?;
         }

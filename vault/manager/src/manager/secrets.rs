@@ -161,11 +161,11 @@ impl Manager {
             Readers::All => (true, 0),
             Readers::First(tasks) => (false, tasks),
         };
-        let rights = self.rights(state, context);
+        let permissions = self.permissions(state, context);
 
         let mut sealed = Vec::with_capacity(versions.len());
         for version in versions {
-            let object = rights.find_secret(state, class, &version.reference)?;
+            let object = permissions.find_secret(state, class, &version.reference)?;
             check_template(object.is_template, &version.value)?;
 
             let seal_context = self.seal_context(class, object.id, object.next);
@@ -243,10 +243,10 @@ impl Manager {
         references: &[&str],
     ) -> Result<Vec<ObjectId>, CallError> {
         let view = self.read().await?;
-        let rights = self.rights(&view.state, context);
+        let permissions = self.permissions(&view.state, context);
         references
             .iter()
-            .map(|reference| Ok(rights.find_secret(&view.state, class, reference)?.id))
+            .map(|reference| Ok(permissions.find_secret(&view.state, class, reference)?.id))
             .collect()
     }
 

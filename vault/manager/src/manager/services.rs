@@ -37,7 +37,7 @@ impl Manager {
         let service = self.find_service(&context, reference).await?;
         refuse_job_to_service(&service, &spec)?;
         // Only run this check for callers who may read the service's spec.
-        if self.rights_now(context.actor.as_ref()).may(
+        if self.permissions_now(context.actor.as_ref()).may(
             Verb::Read,
             Kind::Service,
             service.spec.name.as_str(),
@@ -116,6 +116,6 @@ impl Manager {
         reference: &str,
     ) -> Result<Arc<Service>, CallError> {
         let view = self.read().await?;
-        Ok(Arc::clone(self.rights(&view.state, context).find_service(&view.state, reference)?))
+        Ok(Arc::clone(self.permissions(&view.state, context).find_service(&view.state, reference)?))
     }
 }

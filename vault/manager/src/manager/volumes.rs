@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::access::{Kind, RefusalKind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RefusalKind, Verb};
 use coffer_core::environment::parse_value;
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
@@ -183,18 +183,18 @@ impl Manager {
             return Ok(());
         };
 
-        let rights = self.rights(&before, context);
+        let permissions = self.permissions(&before, context);
         let changes_secret = matches!(action, Action::Secret(_));
         if changes_secret && context.is_forced {
             return Ok(());
         }
         if !changes_secret && !context.is_forced {
-            before.refuse_displacement(&after, &rights)?;
+            before.refuse_displacement(&after, &permissions)?;
         }
 
         // A template can fail depending on a value, so each refusal tells something about it.
-        let guess = self.charge_guess(context, &rights)?;
-        let check = self.find_broken_volume(&before, &after, action, &rights);
+        let guess = self.charge_guess(context, &permissions)?;
+        let check = self.find_broken_volume(&before, &after, action, &permissions);
         let broken = timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(|_| {
             tracing::warn!("accepting a change whose templates took too long to check");
             Ok(None)
@@ -209,7 +209,7 @@ impl Manager {
             audited.objects.lock().extend(inputs.map(|grant| grant.object));
         }
 
-        let mut text = failure.describe(volume, &rights) + ". Nothing was changed";
+        let mut text = failure.describe(volume, &permissions) + ". Nothing was changed";
         if changes_secret {
             text.push_str(". With --force, the volume keeps its present files");
         }
@@ -223,7 +223,7 @@ impl Manager {
         before: &State,
         after: &'a State,
         action: &Action,
-        rights: &Rights,
+        permissions: &Permissions,
     ) -> Result<Option<(&'a Service, RenderFailure)>, CallError> {
         let mut templates = action.objects();
         templates.retain(|id| after.any_value(*id).is_some_and(|object| object.is_template));
@@ -233,7 +233,7 @@ impl Manager {
         volumes.extend(volumes_to_render(after, action));
 
         for volume in volumes.keys().filter_map(|id| after.services().get(id.object())) {
-            let may_change = rights.may(Verb::Write, Kind::Service, volume.spec.name.as_str());
+            let may_change = permissions.may(Verb::Write, Kind::Service, volume.spec.name.as_str());
             if !may_change && templates.is_empty() {
                 continue;
             }
@@ -428,14 +428,16 @@ impl RenderFailure {
         self.grant == other.grant && self.version == other.version
     }
 
-    fn describe(&self, volume: &Service, rights: &Rights) -> String {
+    fn describe(&self, volume: &Service, permissions: &Permissions) -> String {
         let Grant { class, name, .. } = &self.grant;
         let volume = &volume.spec.name;
-        if !rights.may(Verb::See, *class, name.as_str()) {
+        if !permissions.may(Verb::See, *class, name.as_str()) {
             return format!("a template of volume {volume} cannot be rendered");
         }
-        let file =
-            self.missing_file.as_ref().filter(|_| rights.may(Verb::Read, *class, name.as_str()));
+        let file = self
+            .missing_file
+            .as_ref()
+            .filter(|_| permissions.may(Verb::Read, *class, name.as_str()));
         let file = file.map_or_default(|file| format!(": {file}"));
         if let Some(variable) = &self.grant.variable {
             return format!(

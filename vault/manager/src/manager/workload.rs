@@ -7,7 +7,7 @@ mod tasks;
 
 use std::sync::Arc;
 
-use coffer_core::access::{AccessRefusal, RefusalKind, RequiredRight};
+use coffer_core::access::{AccessRefusal, RefusalKind, RequiredPermission};
 use coffer_core::id::{ObjectId, ServiceId};
 use coffer_core::keys::seal::{Plaintext, Sealed, wipe_stack};
 use coffer_core::state::State;
@@ -198,13 +198,13 @@ impl Manager {
         context: &RequestContext,
         params: &SignRequest,
     ) -> Result<CertificateRequest, AccessRefusal> {
-        let rights = self.rights(state, context);
+        let permissions = self.permissions(state, context);
         let profile = state.workload().profile(&params.profile);
         let service =
             params.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&params.names));
 
-        let mut needs = RequiredRight::to_certify(&params.profile, service.as_deref());
-        let allowed = needs.try_for_each(|need| rights.require(&need));
+        let mut needs = RequiredPermission::to_certify(&params.profile, service.as_deref());
+        let allowed = needs.try_for_each(|need| permissions.require(&need));
         // Other errors reveal what a profile allows, which is public only for `default`.
         if params.profile != DEFAULT_PROFILE {
             allowed.clone()?;
@@ -212,10 +212,10 @@ impl Manager {
         let profile = profile?;
 
         let variables = Variables { service: service.clone(), ..Variables::default() };
-        let owner = match (rights.identity(), &context.actor) {
+        let owner = match (permissions.identity(), &context.actor) {
             (Some(identity), _) => format!("user {}", identity.name),
             (None, Some(actor)) if actor.client.is_some() => "user tls-ca".to_owned(),
-            (None, Some(actor)) if !rights.is_root() => {
+            (None, Some(actor)) if !permissions.is_root() => {
                 format!("user #{}", accounting_uid(actor.uid))
             }
             (None, _) => String::new(),

@@ -111,7 +111,7 @@ fn encode_caller(caller: Option<Caller>) -> u32 {
     }
 }
 
-/// Decodes the kind of caller. An unknown number maps to `None`, which has no rights.
+/// Decodes the kind of caller. An unknown number maps to `None`, which has no permissions.
 fn decode_caller(number: u32) -> Option<Caller> {
     match number {
         1 => Some(Caller::Operator),

@@ -75,7 +75,7 @@ impl Readers {
 #[template(path = "access/who.html")]
 struct WhoPage {
     now: i64,
-    right: Permission,
+    permission: Permission,
     found: Result<v1::WhoResponse, ConsoleError>,
 }
 
@@ -85,6 +85,6 @@ pub(super) async fn search(
 ) -> Page {
     let holders = permission.holders(&cluster, HOLDERS_SHOWN).await;
     let status = holders.as_ref().err().map_or_default(|error| error.status);
-    let page = WhoPage { now: cluster.now(), right: permission, found: holders };
+    let page = WhoPage { now: cluster.now(), permission, found: holders };
     Page::new(Section::Access, "Who can", &page).with_status(status)
 }

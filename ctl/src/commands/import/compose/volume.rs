@@ -123,20 +123,20 @@ impl AppVolume {
         }
     }
 
-    /// Checks the rights that a dry run of the write does not, so that the import stops early.
-    pub(super) async fn require_rights(
+    /// Checks the permissions that a dry run of the write does not, so that the import stops early.
+    pub(super) async fn require_permissions(
         &self,
         client: &Client,
         folder: &Folder,
     ) -> Result<(), Failure> {
         let pattern = format!("{folder}*");
-        let rights = [
+        let permissions = [
             (Verb::Read, Kind::Secret, format!("secret/{pattern}")),
             (Verb::Use, Kind::Secret, format!("secret/{pattern}")),
             (Verb::Write, Kind::Service, format!("volume/{}", self.name())),
         ];
 
-        for (verb, kind, object) in rights {
+        for (verb, kind, object) in permissions {
             let (_, name) = object.split_once('/').unwrap_or_default();
             if !client.can_i((verb, kind, name), None).await?.allowed {
                 return Err(Failure::new(format_args!(

@@ -1,4 +1,4 @@
-//! Changes secrets, rights and placements at random. After each step, every caller and worker takes
+//! Changes secrets, permissions and placements at random. After each step, every caller and worker takes
 //! whatever it can get. The oracle is only the set of values that each one received, so a report
 //! must list exactly the stored versions that have those values.
 //!

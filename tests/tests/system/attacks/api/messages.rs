@@ -74,7 +74,7 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
                 CallRule::Root(_)
                     | CallRule::Admin(_)
                     | CallRule::Socket
-                    | CallRule::Right(..)
+                    | CallRule::Permission(..)
                     | CallRule::Authenticated
             );
             let expected = match *path {

@@ -314,7 +314,7 @@ fn second_host_needs_only_the_files_and_survives_a_reboot() {
 
 #[test]
 #[ignore = "needs Compose 2: run .ci/interop docker"]
-fn missing_right_stops_the_import_before_any_change() {
+fn missing_permission_stops_the_import_before_any_change() {
     let engine = Engine::for_test();
     let [node] = &serving_nodes();
     let _daemon = node.start_cluster();

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use crate::access::{
-    Author, Caller, Credential, Kind, Login, PolicyChange, RefusalKind, RequiredRight, Rights,
-    SessionOrigin, SubjectName, Verb,
+    Author, Caller, Credential, Kind, Login, Permissions, PolicyChange, RefusalKind,
+    RequiredPermission, SessionOrigin, SubjectName, Verb,
 };
 use crate::audit::attribution::Attribution;
 use crate::cluster::backups::BackupChange;
@@ -60,7 +60,7 @@ fn describe_change(action: &Action) -> String {
     text.to_owned()
 }
 
-impl Rights {
+impl Permissions {
     /// Returns the caller as the author of what it creates, or `None` for root.
     pub(in crate::state) fn author(
         &self,
@@ -102,9 +102,9 @@ impl Rights {
         refusal
     }
 
-    /// If `need` is the right to write a secret or config, returns the services that read that
+    /// If `need` is the permission to write a secret or config, returns the services that read that
     /// object. A caller with this right can change how those services behave.
-    pub fn services_changed_by(&self, state: &State, need: &RequiredRight) -> Vec<String> {
+    pub fn services_changed_by(&self, state: &State, need: &RequiredPermission) -> Vec<String> {
         let class =
             [Class::Secret, Class::Config].into_iter().find(|class| need.kind == (*class).into());
         let class = class.filter(|_| need.verb == Verb::Write);
@@ -151,65 +151,65 @@ impl State {
         }
     }
 
-    /// Returns a caller's rights. The cluster's own commands have no actor and are always allowed.
-    pub fn rights(&self, actor: Option<&Actor>, now: Timestamp) -> Rights {
+    /// Returns a caller's permissions. The cluster's own commands have no actor and are always allowed.
+    pub fn permissions(&self, actor: Option<&Actor>, now: Timestamp) -> Permissions {
         let Some(actor) = actor.filter(|actor| !self.is_root(actor.caller)) else {
-            return Rights::root();
+            return Permissions::root();
         };
         let now = now.max(self.clock);
         match (actor.caller, &actor.key) {
-            (Some(Caller::Remote), Some(key)) => self.policy.rights_of_key(key, now),
+            (Some(Caller::Remote), Some(key)) => self.policy.permissions_of_key(key, now),
             (Some(Caller::Operator), _) if actor.client.is_some() => {
-                self.policy.rights_of_tls_ca(now)
+                self.policy.permissions_of_tls_ca(now)
             }
-            (Some(Caller::Operator | Caller::Owner), _) => {
-                self.policy.rights_of_user(actor.node.map(|node| Login::User(node, actor.uid)), now)
-            }
-            _ => Rights::default(),
+            (Some(Caller::Operator | Caller::Owner), _) => self
+                .policy
+                .permissions_of_user(actor.node.map(|node| Login::User(node, actor.uid)), now),
+            _ => Permissions::default(),
         }
     }
 
-    /// Rejects a command if the caller lacks a required right.
+    /// Rejects a command if the caller lacks a required permission.
     pub fn authorize(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         action: &Action,
         now: Timestamp,
     ) -> Result<(), Refusal> {
         if let Action::Access(PolicyChange::Request(step)) = action {
-            self.policy.require_permitted_caller(step, rights, now)?;
+            self.policy.require_permitted_caller(step, permissions, now)?;
         }
 
-        if rights.is_root() {
+        if permissions.is_root() {
             return Ok(());
         }
         if let Action::Cert(CertAction::Revoke(serial, _)) = action
-            && self.workload.certificate(*serial).is_some_and(|record| rights.oversees(record))
+            && self.workload.certificate(*serial).is_some_and(|record| permissions.oversees(record))
         {
             return Ok(());
         }
 
-        let needs = self.required_rights(action, now);
-        // Check the right on the object first, so that no other error reveals a hidden object.
+        let needs = self.required_permissions(action, now);
+        // Check the permission on the object first, so that no other error reveals a hidden object.
         let mut needs = needs.iter().peekable();
-        if let Some(object_right) = needs.next_if(|need| need.kind != Kind::Cluster) {
-            rights.require(object_right)?;
+        if let Some(object_permission) = needs.next_if(|need| need.kind != Kind::Cluster) {
+            permissions.require(object_permission)?;
         }
-        self.refuse_without_root(rights, action)?;
-        needs.try_for_each(|need| rights.require(need))?;
+        self.refuse_without_root(permissions, action)?;
+        needs.try_for_each(|need| permissions.require(need))?;
 
         if let Action::Access(change) = action {
-            rights.require_same_networks(change)?;
+            permissions.require_same_networks(change)?;
         }
         if let Action::Cluster(ClusterAction::Configure(change)) = action
             && change.api.adds_balancers()
-            && !rights.networks().is_empty()
+            && !permissions.networks().is_empty()
         {
             let text = "your token works only from some networks, so it cannot list load balancers, which can report any address. Log in another way";
             return Err(RefusalKind::Denied.with_message(text).into());
         }
         if let Action::Case(action) = action {
-            self.require_independent(rights, action, now)?;
+            self.require_independent(permissions, action, now)?;
         }
 
         Ok(())
@@ -218,37 +218,37 @@ impl State {
     /// Returns those who gave a caller the access that it uses for an action.
     pub(in crate::state) fn sponsors_for(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         action: &Action,
     ) -> Arc<[SubjectName]> {
         // Values and certificates record no sponsors, and are written too often to look them up.
         let is_frequent = matches!(action, Action::Secret(_) | Action::Cert(_))
             && !matches!(action, Action::Secret(SecretAction::Rotation(_)));
-        if is_frequent || rights.is_root() {
+        if is_frequent || permissions.is_root() {
             return Arc::default();
         }
-        self.policy.sponsors_of(rights, &self.required_rights(action, self.clock))
+        self.policy.sponsors_of(permissions, &self.required_permissions(action, self.clock))
     }
 
-    /// Authorizes a log entry when it is applied. Returns the caller's rights, which are then used
+    /// Authorizes a log entry when it is applied. Returns the caller's permissions, which are then used
     /// to redact the outcome.
     pub(in crate::state) fn authorize_entry(
         &self,
-        rights: Rights,
+        permissions: Permissions,
         action: &Action,
-    ) -> Result<Rights, Refusal> {
+    ) -> Result<Permissions, Refusal> {
         #[cfg(any(test, feature = "planted"))]
-        if planted::on(Bug::RightsNotRecheckedAtApply) {
-            return Ok(Rights::root());
+        if planted::on(Bug::PermissionsNotRecheckedAtApply) {
+            return Ok(Permissions::root());
         }
-        self.authorize(&rights, action, self.clock).map(|()| rights)
+        self.authorize(&permissions, action, self.clock).map(|()| permissions)
     }
 
     /// Returns the details about the caller to record in the audit log. Call this before the
     /// command is applied.
     pub(in crate::state) fn attribute(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         action: &Action,
     ) -> Option<Attribution> {
         let now = self.clock;
@@ -258,22 +258,27 @@ impl State {
         {
             return Some(Attribution { detail, ..login });
         }
-        let needs = if rights.is_root() { Vec::new() } else { self.required_rights(action, now) };
-        let binding = needs.first().and_then(|need| rights.binding_for(need));
+        let needs =
+            if permissions.is_root() { Vec::new() } else { self.required_permissions(action, now) };
+        let binding = needs.first().and_then(|need| permissions.binding_for(need));
         if let Action::Access(PolicyChange::Request(step)) = action {
             let (detail, note) = self.policy.describe_request(step);
-            return Attribution::of(rights, binding, detail)
+            return Attribution::of(permissions, binding, detail)
                 .map(|attribution| Attribution { note, ..attribution });
         }
-        Attribution::of(rights, binding, detail)
+        Attribution::of(permissions, binding, detail)
     }
 
     /// Rejects an action that requires root unless the caller is root or an admin over `*`. Such an
     /// admin can add a manager, and is therefore as powerful as root.
-    fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
+    fn refuse_without_root(
+        &self,
+        permissions: &Permissions,
+        action: &Action,
+    ) -> Result<(), Refusal> {
         match self.describe_root_only_action(action) {
-            Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),
-            Some(operation) if rights.identity().is_some() => Err(RefusalKind::Denied
+            Some(_) if permissions.may(Verb::Write, Kind::Cluster, "") => Ok(()),
+            Some(operation) if permissions.identity().is_some() => Err(RefusalKind::Denied
                 .with_message(format!("only root and admins over '*' may {operation}"))
                 .into()),
             Some(operation) => Err(Refusal::RootOnly { what: operation }),

@@ -1,36 +1,36 @@
-//! Computes which subjects gain or lose which rights between the current policy and a proposed one.
+//! Computes which subjects gain or lose which permissions between the current policy and a proposed one.
 //! The result is only displayed and is never used for authorization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::access::{Binding, FOREVER, Kind, Names, Policy, Rights, SubjectName, Verb};
+use crate::access::{Binding, FOREVER, Kind, Names, Permissions, Policy, SubjectName, Verb};
 use crate::name::{Folded, Named};
 use crate::state::State;
 use crate::state::table::Table;
 use crate::time::Timestamp;
 
-/// The maximum number of gained or lost rights listed in a response. Users are unlikely to read a
+/// The maximum number of gained or lost permissions listed in a response. Users are unlikely to read a
 /// longer list.
 const EFFECTS_MAX: usize = 200;
 /// The maximum number of binding pairs compared per response. It keeps the work well under a
 /// second.
 const PAIRS_MAX: usize = 1_000_000;
-/// The maximum number of affected objects that are counted for each change in rights.
+/// The maximum number of affected objects that are counted for each change in permissions.
 const COUNTED_MAX: usize = 1_000;
 /// The maximum number of identities, and of objects, that each effect lists by name.
 const SUBJECTS_NAMED: usize = 20;
 const OBJECTS_NAMED: usize = 5;
 
-/// A set of rights that is gained or lost on the objects that match a name pattern.
+/// A set of permissions that is gained or lost on the objects that match a name pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RightChange {
+pub struct PermissionChange {
     pub is_gain: bool,
     pub names: Names,
     pub kind: Kind,
     pub verbs: Vec<Verb>,
     /// Narrower patterns that the change does not affect.
     pub except: Vec<Names>,
-    /// The time at which the change takes effect, if another binding grants the same rights until
+    /// The time at which the change takes effect, if another binding grants the same permissions until
     /// then. If that other binding has a broader pattern, the user viewing the result may not be
     /// allowed to see it, so its expiry is replaced with `FOREVER`.
     pub from: Option<Timestamp>,
@@ -46,18 +46,18 @@ pub struct Sample {
     pub is_truncated: bool,
 }
 
-/// A change in rights, with the subjects and objects that it affects.
+/// A change in permissions, with the subjects and objects that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
-    pub change: RightChange,
+    pub change: PermissionChange,
     /// The affected identities and built-in groups.
     pub subjects: Sample,
-    /// The affected objects. `None` if this kind of right does not apply to named objects, or if
+    /// The affected objects. `None` if this kind of permission does not apply to named objects, or if
     /// the user who views the result may not see all of them.
     pub objects: Option<Sample>,
 }
 
-/// All effects of a policy change, with lost rights listed first.
+/// All effects of a policy change, with lost permissions listed first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     pub listed: Vec<Effect>,
@@ -66,16 +66,16 @@ pub struct Effects {
 }
 
 impl State {
-    /// Returns the rights that these subjects would gain and lose under the policy `next`.
+    /// Returns the permissions that these subjects would gain and lose under the policy `next`.
     /// Suspended identities are treated as active.
     pub fn effects<'a>(
         &self,
         next: &Policy,
         subjects: impl IntoIterator<Item = &'a SubjectName>,
-        reader: &Rights,
+        reader: &Permissions,
         now: Timestamp,
     ) -> Effects {
-        let mut by_change = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
+        let mut by_change = BTreeMap::<PermissionChange, BTreeSet<&SubjectName>>::new();
         let mut pairs = 0_usize;
 
         for subject in subjects {
@@ -90,8 +90,8 @@ impl State {
             if before == after {
                 continue;
             }
-            for change in rights_difference(&after, &before, true)
-                .chain(rights_difference(&before, &after, false))
+            for change in permissions_difference(&after, &before, true)
+                .chain(permissions_difference(&before, &after, false))
             {
                 by_change.entry(change).or_default().insert(subject);
             }
@@ -106,7 +106,7 @@ impl State {
         Effects { listed: listed.collect(), is_truncated }
     }
 
-    fn affected_objects(&self, change: &RightChange, reader: &Rights) -> Option<Sample> {
+    fn affected_objects(&self, change: &PermissionChange, reader: &Permissions) -> Option<Sample> {
         match change.kind {
             kind if !reader.may(Verb::See, kind, change.names.as_str()) => None,
             Kind::Secret => Some(sample(self.secrets(), change)),
@@ -117,7 +117,7 @@ impl State {
     }
 }
 
-fn sample<T: Named>(table: &Table<T>, change: &RightChange) -> Sample {
+fn sample<T: Named>(table: &Table<T>, change: &PermissionChange) -> Sample {
     let entries = table.named_from(&Folded::of(change.names.prefix()), None);
     let mut covered =
         entries.map(|(name, _)| name.as_str()).take_while(|name| change.names.covers(name));
@@ -140,12 +140,12 @@ fn active_bindings(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Ve
     capped.filter(|binding| now < binding.until).collect()
 }
 
-/// Returns the rights that `these` grant and `others` do not.
-fn rights_difference<'a>(
+/// Returns the permissions that `these` grant and `others` do not.
+fn permissions_difference<'a>(
     these: &'a [Binding],
     others: &'a [Binding],
     is_gain: bool,
-) -> impl Iterator<Item = RightChange> + 'a {
+) -> impl Iterator<Item = PermissionChange> + 'a {
     let added = these.iter().filter(|binding| !others.contains(binding));
     added.flat_map(move |binding| {
         Kind::ALL.iter().flat_map(move |kind| changes_for_kind(binding, *kind, others, is_gain))
@@ -157,9 +157,9 @@ fn changes_for_kind(
     kind: Kind,
     others: &[Binding],
     is_gain: bool,
-) -> Vec<RightChange> {
+) -> Vec<PermissionChange> {
     let names = binding.names.as_str();
-    // Leave out the right to see nodes and the cluster. Almost every role has it, so it would
+    // Leave out the permission to see nodes and the cluster. Almost every role has it, so it would
     // clutter every plan.
     let is_reported = |verb: &Verb| {
         binding.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See)
@@ -188,7 +188,7 @@ fn changes_for_kind(
             others.iter().filter(grants_all).map(|other| other.names.clone()).collect();
         let except = except.into_iter().collect();
         let names = binding.names.clone();
-        RightChange { is_gain, names, kind, verbs, except, from, until: binding.until }
+        PermissionChange { is_gain, names, kind, verbs, except, from, until: binding.until }
     };
 
     by_start.into_iter().map(to_change).collect()

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use crate::access::{
     AccessRefusal, Batch, Binding, Declaration, FOREVER, Fact, Identity, IdentityChange, Issuer,
-    IssuerFact, Kind, Login, Names, Policy, PolicyChange, PolicyFile, RefusalKind, RequiredRight,
-    Rights, SubjectName, UserLine, Verb,
+    IssuerFact, Kind, Login, Names, Permissions, Policy, PolicyChange, PolicyFile, RefusalKind,
+    RequiredPermission, SubjectName, UserLine, Verb,
 };
 use crate::id::{NodeId, ObjectId};
 use crate::limits::{PLAN_BYTES_MAX, PLAN_CHANGES_MAX, TASK_USERS_FIRST};
@@ -56,15 +56,15 @@ impl State {
     /// selects everything that the caller can see.
     pub fn export_policy(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         mut scope: Vec<Names>,
         now: Timestamp,
     ) -> Result<(Vec<Names>, Vec<String>), AccessRefusal> {
-        if scope.is_empty() && !rights.may(Verb::See, Kind::Access, "*") {
-            scope = rights.visible_patterns(Kind::Access);
+        if scope.is_empty() && !permissions.may(Verb::See, Kind::Access, "*") {
+            scope = permissions.visible_patterns(Kind::Access);
         }
 
-        let mut facts = self.facts(rights, &scope, now)?;
+        let mut facts = self.facts(permissions, &scope, now)?;
         self.omit_oidc_identities(&mut facts, |identity| {
             let mut bindings = self.policy.bindings_of(identity.name.as_str()).iter();
             identity.until != FOREVER
@@ -96,8 +96,8 @@ impl State {
         now: Timestamp,
         mut new_id: impl FnMut() -> ObjectId,
     ) -> Result<Plan, AccessRefusal> {
-        let rights = self.rights(actor, now);
-        let (differences, mut notes) = self.differences(file, &rights, now)?;
+        let permissions = self.permissions(actor, now);
+        let (differences, mut notes) = self.differences(file, &permissions, now)?;
 
         let mut next = Policy::clone(&self.policy);
         let mut refusal = None;
@@ -106,8 +106,8 @@ impl State {
         for difference in &differences {
             let change = self.to_fact_change(difference);
             let step = to_policy_change(difference, new_id());
-            let needs = next.rights_for_batch_step(&step, now);
-            let missing = || needs.iter().find_map(|need| rights.require(need).err());
+            let needs = next.permissions_for_batch_step(&step, now);
+            let missing = || needs.iter().find_map(|need| permissions.require(need).err());
             refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
             next.apply_in_batch(&step, now).map_err(|refusal| change.with_location(refusal))?;
 
@@ -134,15 +134,16 @@ impl State {
             .chain(self.policy.provider_groups())
             .chain(next.provider_groups())
             .collect();
-        let effects = self.effects(&next, subjects, &rights, now);
+        let effects = self.effects(&next, subjects, &permissions, now);
 
         notes.extend(
             differences.iter().filter_map(|difference| self.login_warning(difference, &next, now)),
         );
-        let can_manage =
-            |rights: &Rights| rights.binding_for_some(Verb::Write, Kind::Access).is_some();
-        if can_manage(&rights)
-            && !can_manage(&Self { policy: Arc::new(next), ..self.clone() }.rights(actor, now))
+        let can_manage = |permissions: &Permissions| {
+            permissions.binding_for_some(Verb::Write, Kind::Access).is_some()
+        };
+        if can_manage(&permissions)
+            && !can_manage(&Self { policy: Arc::new(next), ..self.clone() }.permissions(actor, now))
         {
             notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
         }
@@ -170,10 +171,10 @@ impl State {
     fn differences(
         &self,
         file: &PolicyFile,
-        rights: &Rights,
+        permissions: &Permissions,
         now: Timestamp,
     ) -> Result<(Vec<Difference>, Vec<String>), AccessRefusal> {
-        let mut present = self.facts(rights, &file.scope, now)?;
+        let mut present = self.facts(permissions, &file.scope, now)?;
         let mut desired = file.facts.clone();
         if desired.is_empty() && file.scope.is_empty() && !present.is_empty() {
             return Err(RefusalKind::Invalid.with_message(
@@ -251,7 +252,7 @@ impl State {
     }
 
     /// Returns a warning for a login that is added to an existing identity, or for an issuer that
-    /// changes while it is in use. No rights change, but others may gain all of them.
+    /// changes while it is in use. No permissions change, but others may gain all of them.
     fn login_warning(
         &self,
         (fact, _, declaration): &Difference,
@@ -269,8 +270,8 @@ impl State {
         let (Fact::Login(name, _), Some(declaration)) = (fact, declaration) else { return None };
         self.policy.identity(name.as_str())?;
 
-        let rights = next.rights_of_subject(name, now);
-        let mut roles: Vec<_> = rights
+        let permissions = next.permissions_of_subject(name, now);
+        let mut roles: Vec<_> = permissions
             .bindings()
             .map(|binding| format!("{} over {}", binding.role, binding.names))
             .collect();
@@ -317,12 +318,16 @@ impl State {
     /// Returns the current policy within a scope as a set of facts, each with its expiry.
     fn facts(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         scope: &[Names],
         now: Timestamp,
     ) -> Result<BTreeMap<Fact, Timestamp>, AccessRefusal> {
         for names in scope {
-            rights.require(&RequiredRight::new(Verb::See, Kind::Access, names.as_str()))?;
+            permissions.require(&RequiredPermission::new(
+                Verb::See,
+                Kind::Access,
+                names.as_str(),
+            ))?;
         }
 
         let is_in_scope = |binding: &&Binding| {
@@ -343,7 +348,7 @@ impl State {
             return Ok(facts);
         }
 
-        rights.require(&RequiredRight::on_all(Verb::See, Kind::Access).with_action(
+        permissions.require(&RequiredPermission::on_all(Verb::See, Kind::Access).with_action(
             "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
         ))?;
         let issuers = self.policy.issuers().cloned().map(IssuerFact);

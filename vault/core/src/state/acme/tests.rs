@@ -217,7 +217,7 @@ fn caller_without_an_identity_cannot_create_keys() {
     let (Fixture(state, _), id, _) = with_account();
     let spec = state.acme.key(id).unwrap().spec.clone();
     let now = state.clock;
-    let created = ExternalKey::new(id, spec, &state.policy.rights_of_user(None, now), now, 60);
+    let created = ExternalKey::new(id, spec, &state.policy.permissions_of_user(None, now), now, 60);
     assert_eq!(created.unwrap_err().kind, RefusalKind::Denied);
 }
 

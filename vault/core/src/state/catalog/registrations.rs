@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::access::{AccessRefusal, Kind, RefusalKind, RequiredRight, Verb};
+use crate::access::{AccessRefusal, Kind, RefusalKind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::catalog::registration::{
     CHECKS_PER_IDENTITY_MAX, CheckReport, INSTANCES_MAX, INSTANCES_PER_IDENTITY_MAX, Registration,
@@ -33,9 +33,9 @@ impl State {
     pub fn require_registrable(&self, new: &Registration) -> Result<(), AccessRefusal> {
         let registrations = &self.registrations;
         let name = new.spec.service.as_str();
-        let purpose = "register with a right that it has only through an OIDC provider's group. Grant the role to the identity itself";
+        let purpose = "register with a permission that it has only through an OIDC provider's group. Grant the role to the identity itself";
         new.owner
-            .rights(&self.policy, self.clock)
+            .permissions(&self.policy, self.clock)
             .require(&to_register(new).with_action(purpose))?;
 
         if self.services.by_name(&Folded::of(name)).is_some() {
@@ -77,14 +77,14 @@ impl State {
     pub(in crate::state) fn needs_of_registration(
         &self,
         action: &RegistrationAction,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         match action {
             RegistrationAction::Register(new) => vec![to_register(new)],
             RegistrationAction::Deregister(serial) => {
                 Vec::from_iter(self.registrations.get(*serial).map(|old| to_register(old)))
             }
             RegistrationAction::Report(_) => {
-                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)]
             }
         }
     }
@@ -143,8 +143,8 @@ impl State {
     }
 }
 
-fn to_register(instance: &Registration) -> RequiredRight {
-    RequiredRight::new(Verb::Register, Kind::Service, instance.spec.service.as_str())
+fn to_register(instance: &Registration) -> RequiredPermission {
+    RequiredPermission::new(Verb::Register, Kind::Service, instance.spec.service.as_str())
 }
 
 #[cfg(test)]

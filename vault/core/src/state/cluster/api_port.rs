@@ -1,6 +1,6 @@
 //! The rules for the secrets that hold the API port's certificate and key.
 
-use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
+use crate::access::{Kind, RefusalKind, RequiredPermission, Verb};
 use crate::cluster::api_port::ApiCertificate;
 use crate::id::ObjectId;
 use crate::secret::{Class, Secret};
@@ -20,17 +20,17 @@ impl State {
         secrets.into_iter().flatten()
     }
 
-    /// Returns the extra right that is required to change one of the API port's secrets. A caller
+    /// Returns the extra permission that is required to change one of the API port's secrets. A caller
     /// who replaces the pair decides which CA clients are told to trust, or can lock them all out.
     /// The same goes for an OIDC provider's client secret, without which no one can log in.
-    pub(in crate::state) fn need_for_api_secret(&self, id: ObjectId) -> Option<RequiredRight> {
+    pub(in crate::state) fn need_for_api_secret(&self, id: ObjectId) -> Option<RequiredPermission> {
         let purpose = if self.api_secrets().any(|api_secret| api_secret == id) {
             "change the API port's certificate or key: that needs root or an admin over '*'"
         } else {
             self.issuer_using(id)?;
             "change an OIDC provider's client secret: that needs root or an admin over '*'"
         };
-        Some(RequiredRight::on_all(Verb::Write, Kind::Cluster).with_action(purpose))
+        Some(RequiredPermission::on_all(Verb::Write, Kind::Cluster).with_action(purpose))
     }
 
     /// Rejects the removal of a secret that the API port or an issuer uses.

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{Kind, Names, RequiredRight, Rights, Verb};
+use crate::access::{Kind, Names, Permissions, RequiredPermission, Verb};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{ROOT_RESERVE_DIVISOR, TASK_UNIT_BYTES, TASKS_MAX};
@@ -196,26 +196,35 @@ impl State {
 
 impl State {
     /// Returns the name prefixes whose quotas a change counts against. These are the prefixes of
-    /// the bindings that allow the change. No quota applies to a caller whose right covers all
+    /// the bindings that allow the change. No quota applies to a caller whose permission covers all
     /// names.
-    pub fn charged_prefixes(&self, rights: &Rights, action: &Action, now: Timestamp) -> Vec<Names> {
+    pub fn charged_prefixes(
+        &self,
+        permissions: &Permissions,
+        action: &Action,
+        now: Timestamp,
+    ) -> Vec<Names> {
         if let Some((secret, Some(author))) = self.round_of(action) {
             let name = secret.name.as_str();
-            let is_exempt = self.policy.rights_of_approver(Some(author), now).may(
+            let is_exempt = self.policy.permissions_of_approver(Some(author), now).may(
                 Verb::Write,
                 Kind::Secret,
                 "*",
             );
             return Vec::from_iter(self.policy.team_of(name).filter(|_| !is_exempt).cloned());
         }
-        if rights.bindings().all(|binding| binding.names.is_all()) {
+        if permissions.bindings().all(|binding| binding.names.is_all()) {
             return Vec::new();
         }
-        let prefix = |need: RequiredRight| {
-            let is_limited = need.verb == Verb::Write && !rights.may(need.verb, need.kind, "*");
-            rights.binding_for(&need).filter(|_| is_limited).map(|binding| binding.names.clone())
+        let prefix = |need: RequiredPermission| {
+            let is_limited =
+                need.verb == Verb::Write && !permissions.may(need.verb, need.kind, "*");
+            permissions
+                .binding_for(&need)
+                .filter(|_| is_limited)
+                .map(|binding| binding.names.clone())
         };
-        Names::widest(self.required_rights(action, now).into_iter().filter_map(prefix))
+        Names::widest(self.required_permissions(action, now).into_iter().filter_map(prefix))
     }
 
     /// Rejects a change that would push a name prefix over its quota (`share`). `in_flight` lists

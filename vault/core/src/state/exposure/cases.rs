@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::invalid;
-use crate::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
+use crate::access::{Kind, Permissions, RefusalKind, RequiredPermission, Verb};
 use crate::audit::attribution::Note;
 use crate::exposure::{Case, CaseAction, Item, ItemKind, ItemState, Signature, Subject};
 use crate::id::ObjectId;
@@ -35,37 +35,38 @@ impl Stamp {
 }
 
 impl State {
-    pub(in crate::state) fn rights_for_case(
+    pub(in crate::state) fn permissions_for_case(
         &self,
         action: &CaseAction,
         now: Timestamp,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         let on_item = |number: &u64, key: &str| {
             let Some((case, item)) = self.find_item(*number, key) else { return Vec::new() };
-            case.subject.rights_over(Verb::Write, item).collect()
+            case.subject.permissions_over(Verb::Write, item).collect()
         };
         match action {
             CaseAction::Open { subject: Subject::Version(id, _), .. } => {
                 Vec::from_iter(self.need_on_value(Verb::Write, Class::Secret, *id))
             }
             CaseAction::Open { subject: Subject::Node(_), .. } => {
-                vec![RequiredRight::on_all(Verb::Remove, Kind::Node)]
+                vec![RequiredPermission::on_all(Verb::Remove, Kind::Node)]
             }
             CaseAction::Open { .. } | CaseAction::Remove(_) | CaseAction::AcceptGap(_) => {
-                vec![RequiredRight::on_all(Verb::Write, Kind::Access)]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Access)]
             }
             CaseAction::Settle { case, keys, .. } => {
                 keys.iter().flat_map(|key| on_item(case, key)).collect()
             }
             CaseAction::Adopt(case, key) => {
-                [on_item(case, key), self.rights_to_adopt(*case, key, now)].concat()
+                [on_item(case, key), self.permissions_to_adopt(*case, key, now)].concat()
             }
             CaseAction::Reopen(number, key) => {
                 // Whether a case closes again shows whether a guess has made a duplicate.
                 let case = self.exposure.cases.get(number);
                 let is_over =
                     case.is_some_and(|case| case.closed_at.is_some() && !case.is_by_tenant);
-                let on_case = is_over.then(|| RequiredRight::on_all(Verb::Write, Kind::Access));
+                let on_case =
+                    is_over.then(|| RequiredPermission::on_all(Verb::Write, Kind::Access));
                 on_item(number, key).into_iter().chain(on_case).collect()
             }
             CaseAction::Rotate { case, key, .. } => {
@@ -75,7 +76,7 @@ impl State {
                 on_item(case, key).into_iter().chain(for_round).collect()
             }
             CaseAction::Record(..) | CaseAction::StartRound(..) | CaseAction::Close(_) => {
-                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)]
             }
         }
     }
@@ -324,7 +325,7 @@ impl State {
     /// Rejects a decision by a caller who may be the subject under another name.
     pub(in crate::state) fn require_independent(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         action: &CaseAction,
         now: Timestamp,
     ) -> Result<(), Refusal> {
@@ -337,14 +338,15 @@ impl State {
         };
         let Some(case) = self.exposure.cases.get(case) else { return Ok(()) };
 
-        let needs = self.rights_for_case(action, now);
+        let needs = self.permissions_for_case(action, now);
         let mut names = self.names_of(&case.subject).into_iter();
-        let Some(subject) = names.find(|name| !self.policy.is_independent_of(name, rights, &needs))
+        let Some(subject) =
+            names.find(|name| !self.policy.is_independent_of(name, permissions, &needs))
         else {
             return Ok(());
         };
 
-        let text = match rights.identity() {
+        let text = match permissions.identity() {
             Some(_) => format!(
                 "your access came from {subject}, so you cannot decide on this case. Ask root or another admin to adopt your login and bindings first"
             ),
@@ -419,25 +421,29 @@ impl State {
 
     /// Returns the number of a case that lists a version, unless a person has accepted it there.
     pub(in crate::state) fn case_exposing(&self, id: ObjectId, version: u32) -> Option<u64> {
-        self.case_with(&Rights::default(), id, |item| item.versions.contains(&version))
+        self.case_with(&Permissions::default(), id, |item| item.versions.contains(&version))
     }
 
     fn case_with(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         id: ObjectId,
         matches: impl Fn(&Item) -> bool,
     ) -> Option<u64> {
         let mut items = self.case_items(id).filter(|(_, item)| {
             item.state != ItemState::Accepted
-                && (item.kind == ItemKind::Secret || rights.may(Verb::Read, Kind::Secret, "*"))
+                && (item.kind == ItemKind::Secret || permissions.may(Verb::Read, Kind::Secret, "*"))
         });
         items.find(|(_, item)| matches(item)).map(|(case, _)| case.number)
     }
 
     /// Rejects an action that would bring back a value that a case lists as exposed.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions activate nothing")]
-    pub fn refuse_exposed(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
+    pub fn refuse_exposed(
+        &self,
+        permissions: &Permissions,
+        action: &Action,
+    ) -> Result<(), Refusal> {
         let Action::Secret(action) = action else { return Ok(()) };
         if self.exposure.cases.is_empty() {
             return Ok(());
@@ -448,13 +454,13 @@ impl State {
             let version = target(secret).and_then(|number| secret.version(number));
             let version = version.filter(|version| version.number != secret.current());
             version.map_or(Ok(()), |version| {
-                self.refuse_value(rights, id, Some(version.number), &version.form)
+                self.refuse_value(permissions, id, Some(version.number), &version.form)
             })
         };
 
         match action {
             SecretAction::Batch(batch) => {
-                batch.steps.iter().try_for_each(|step| self.refuse_exposed(rights, step))
+                batch.steps.iter().try_for_each(|step| self.refuse_exposed(permissions, step))
             }
             SecretAction::Activate(_, targets, _) => {
                 targets.iter().try_for_each(|(id, version)| {
@@ -469,9 +475,9 @@ impl State {
             }
             SecretAction::Rotate(_, versions) => versions
                 .iter()
-                .try_for_each(|new| self.refuse_value(rights, new.id, None, &new.form)),
+                .try_for_each(|new| self.refuse_value(permissions, new.id, None, &new.form)),
             SecretAction::Kv(KvAction::Put(put)) => {
-                self.refuse_value(rights, put.key.id, None, &put.form)
+                self.refuse_value(permissions, put.key.id, None, &put.form)
             }
             _ => Ok(()),
         }
@@ -480,7 +486,7 @@ impl State {
     /// Rejects an exposed version or, without a number, a new one that brings an exposed part back.
     fn refuse_value(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         id: ObjectId,
         number: Option<u32>,
         form: &Form,
@@ -493,7 +499,7 @@ impl State {
             number.is_some_and(|number| item.versions.contains(&number))
                 || added.any(|part| item.returns_with(*part))
         };
-        let Some(case) = self.case_with(rights, id, is_listed) else { return Ok(()) };
+        let Some(case) = self.case_with(permissions, id, is_listed) else { return Ok(()) };
         let value =
             number.map_or_else(|| "this value".to_owned(), |number| format!("version {number}"));
         Err(invalid(format!(

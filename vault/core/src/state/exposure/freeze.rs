@@ -8,7 +8,7 @@ use super::invalid;
 use super::reach::Reach;
 use crate::access::{
     Author, Binding, Credential, Delegation, FOREVER, IdentityChange, Kind, Policy, PolicyChange,
-    RequiredRight, SubjectName, Verb, add_authors,
+    RequiredPermission, SubjectName, Verb, add_authors,
 };
 use crate::acme::{ExternalKey, KeyBlock};
 use crate::exposure::{Case, Freeze, Item, Subject, Target};
@@ -276,7 +276,7 @@ impl State {
     }
 
     /// Returns the action that would create the same thing as an adoption. The adopter needs its
-    /// rights, and takes the same place as its author.
+    /// permissions, and takes the same place as its author.
     pub(in crate::state) fn recreation(&self, case: u64, key: &str) -> Option<Action> {
         Some(match self.find_creation(case, key)? {
             Creation::Service(id) => {
@@ -295,15 +295,15 @@ impl State {
         })
     }
 
-    pub(super) fn rights_to_adopt(
+    pub(super) fn permissions_to_adopt(
         &self,
         case: u64,
         key: &str,
         now: Timestamp,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         self.recreation(case, key).map_or_else(
-            || vec![RequiredRight::on_all(Verb::Write, Kind::Access)],
-            |action| self.required_rights(&action, now),
+            || vec![RequiredPermission::on_all(Verb::Write, Kind::Access)],
+            |action| self.required_permissions(&action, now),
         )
     }
 
@@ -377,7 +377,7 @@ impl State {
                 let mut key = ExternalKey::clone(self.acme.key(id).expect("it was just found"));
                 if !key.is_authorized(&self.policy, stamp.at) {
                     return Err(invalid(format!(
-                        "ACME key {id} depends on its creator's rights. Create another, and run: coffer cert acme rm {id}"
+                        "ACME key {id} depends on its creator's permissions. Create another, and run: coffer cert acme rm {id}"
                     )));
                 }
                 key.origin.authors.retain(|name| !names.contains(name));

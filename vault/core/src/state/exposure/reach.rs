@@ -19,21 +19,21 @@ pub(super) const MERGED: &str = "older history was merged";
 /// Everything that a subject had access to.
 #[derive(Default)]
 pub(super) struct Reach {
-    /// The rights, by the prefix of their pattern.
-    rights: BTreeMap<String, Vec<(Names, Route)>>,
+    /// The permissions, by the prefix of their pattern.
+    permissions: BTreeMap<String, Vec<(Names, Route)>>,
     grants: BTreeMap<ObjectId, Vec<(Option<VersionRef>, Route)>>,
     /// Each party whose access the subject had.
     parties: BTreeMap<Party, Vec<Route>>,
-    /// The rights that include writing configs.
-    config_rights: Vec<(Names, Route)>,
-    /// The patterns of the rights that include writing secrets.
-    secret_rights: Vec<(Names, Span)>,
+    /// The permissions that include writing configs.
+    config_permissions: Vec<(Names, Route)>,
+    /// The patterns of the permissions that include writing secrets.
+    secret_permissions: Vec<(Names, Span)>,
     gap: Option<Route>,
     /// The periods in which others had a binding or membership that it gave, and no one adopted.
     gifts: BTreeMap<SubjectName, Vec<Route>>,
     /// Its last route as a manager, or as an admin over `*`.
     pub(super) cluster: Option<Route>,
-    /// Its last route to every secret, which is part of the right to add workers.
+    /// Its last route to every secret, which is part of the permission to add workers.
     all_secrets: Option<Route>,
     /// Its last route to managing nodes, which is the other part.
     operator: Option<Route>,
@@ -47,7 +47,7 @@ pub(super) struct Route {
 }
 
 impl State {
-    /// Returns a subject's rights and workloads. This is quick enough for `apply`.
+    /// Returns a subject's permissions and workloads. This is quick enough for `apply`.
     pub(super) fn reach_without_grants(&self, subject: &Subject, since: Timestamp) -> Reach {
         let mut reach = Reach::default();
         let party = match subject {
@@ -94,7 +94,7 @@ impl State {
 }
 
 impl Reach {
-    /// Adds the rights of an identity, token or node, and returns the parties that it leads to.
+    /// Adds the permissions of an identity, token or node, and returns the parties that it leads to.
     fn follow(&mut self, state: &State, party: &Party, route: &Route) -> Vec<(Party, Route)> {
         let mut next = Vec::new();
         if party.workload().is_some() {
@@ -108,9 +108,9 @@ impl Reach {
                 Target::Cluster => {
                     let route = route.then(span, "was a manager", None).finished();
                     keep_latest(&mut self.cluster, &route);
-                    self.rights.entry(String::new()).or_default().push((Names::all(), route));
+                    self.permissions.entry(String::new()).or_default().push((Names::all(), route));
                 }
-                Target::Names(names, role) => self.add_right(names, *role, route, span),
+                Target::Names(names, role) => self.add_permission(names, *role, route, span),
                 Target::Through(to) => {
                     let verb = match party {
                         Party::Token(_) => "as",
@@ -148,7 +148,7 @@ impl Reach {
         if let Target::Names(names, role) = gift
             && role.is_none_or(is_tracked)
         {
-            self.add_right(names, *role, &route, span);
+            self.add_permission(names, *role, &route, span);
         }
         self.gifts.entry(holder.clone()).or_default().push(route.clone());
         gift.party().map(|party| (party.clone(), route.toward(span, "as", party)))
@@ -198,8 +198,8 @@ impl Reach {
         }
     }
 
-    fn add_right(&mut self, names: &Names, role: Option<Role>, route: &Route, span: Span) {
-        let step = format!("{} over {names}", role.map_or("rights", Role::as_str));
+    fn add_permission(&mut self, names: &Names, role: Option<Role>, route: &Route, span: Span) {
+        let step = format!("{} over {names}", role.map_or("permissions", Role::as_str));
         let route = route.then(span, &step, Some((Kind::Access, names.as_str()))).finished();
         if role == Some(Role::Operator) {
             return keep_latest(&mut self.operator, &route);
@@ -211,12 +211,12 @@ impl Reach {
             keep_latest(&mut self.all_secrets, &route);
         }
         if role.is_none_or(|role| role.allows(Verb::Write, Kind::Config)) {
-            self.config_rights.push((names.clone(), route.clone()));
+            self.config_permissions.push((names.clone(), route.clone()));
         }
         if role.is_none_or(|role| role.allows(Verb::Write, Kind::Secret)) {
-            self.secret_rights.push((names.clone(), span));
+            self.secret_permissions.push((names.clone(), span));
         }
-        self.rights.entry(names.prefix().to_owned()).or_default().push((names.clone(), route));
+        self.permissions.entry(names.prefix().to_owned()).or_default().push((names.clone(), route));
     }
 
     /// Returns why the subject could have obtained a value at this place, if it could.
@@ -253,22 +253,22 @@ impl Reach {
         let name = &*sighting.name;
         let Some(id) = sighting.secret else {
             let prefix = name.to_ascii_lowercase();
-            let rights = self.rights.values().flatten().filter(|(names, _)| {
+            let permissions = self.permissions.values().flatten().filter(|(names, _)| {
                 let pattern = names.prefix().to_ascii_lowercase();
                 pattern.starts_with(&prefix) || prefix.starts_with(&pattern)
             });
             let workloads = self.parties.iter().filter(|(party, _)| party.workload().is_some());
             let routes =
-                rights.map(|(_, route)| route).chain(workloads.flat_map(|(_, routes)| routes));
+                permissions.map(|(_, route)| route).chain(workloads.flat_map(|(_, routes)| routes));
             return routes.map(|route| (route, sighting.span, Some(MERGED))).collect();
         };
 
         let folded = if name.contains('/') { name.to_owned() } else { name.to_ascii_lowercase() };
         let prefixes = folded.rmatch_indices(['/', '-', '_', '.']);
         let prefixes = prefixes.filter_map(|(index, _)| folded.get(..=index));
-        let rights = [folded.as_str()].into_iter().chain(prefixes).chain([""]);
-        let rights = rights.filter_map(|prefix| self.rights.get(prefix)).flatten();
-        let rights = rights.filter(|(names, _)| names.covers(name));
+        let permissions = [folded.as_str()].into_iter().chain(prefixes).chain([""]);
+        let permissions = permissions.filter_map(|prefix| self.permissions.get(prefix)).flatten();
+        let permissions = permissions.filter(|(names, _)| names.covers(name));
 
         let grants =
             self.grants.get(&id).into_iter().flatten().filter_map(
@@ -290,7 +290,7 @@ impl Reach {
                 },
             );
 
-        rights.map(|(_, route)| (route, sighting.span, None)).chain(grants).collect()
+        permissions.map(|(_, route)| (route, sighting.span, None)).chain(grants).collect()
     }
 
     pub(super) fn could_add_workers(&self) -> Option<Route> {
@@ -312,8 +312,8 @@ impl Reach {
 
     /// Returns the last route by which the subject could have written a config during a period.
     pub(super) fn could_write(&self, config: &str, period: Span) -> Option<Route> {
-        let rights = self.config_rights.iter().filter(|(names, _)| names.covers(config));
-        let routes = rights.filter_map(|(_, route)| {
+        let permissions = self.config_permissions.iter().filter(|(names, _)| names.covers(config));
+        let routes = permissions.filter_map(|(_, route)| {
             Some(Route { span: route.span.overlap(period)?, ..route.clone() })
         });
         routes.max_by_key(|route| route.span.until)
@@ -322,7 +322,7 @@ impl Reach {
     /// Returns the period in which the subject could have written some of these secrets.
     pub(super) fn could_write_secrets(&self, source: &Names) -> Option<Span> {
         let overlapping = self
-            .secret_rights
+            .secret_permissions
             .iter()
             .filter(|(names, _)| names.covers(source.as_str()) || source.covers(names.as_str()));
         overlapping.map(|(_, span)| *span).reduce(Span::merge)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coffer_pki::workload::Serial;
 
 use super::reach::{Reach, Route};
-use crate::access::{Kind, Rights, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::exposure::{
     Case, CaseAction, Item, ItemKind, ItemState, Reason, Signature, Span, Subject,
 };
@@ -53,8 +53,8 @@ pub enum Duplicates {
 
 impl Duplicates {
     /// Returns the choice for an update that a person causes.
-    pub fn for_caller(rights: &Rights) -> Self {
-        if rights.may(Verb::Read, Kind::Secret, "*") { Self::All } else { Self::OneEntry }
+    pub fn for_caller(permissions: &Permissions) -> Self {
+        if permissions.may(Verb::Read, Kind::Secret, "*") { Self::All } else { Self::OneEntry }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Report, invalid};
-use crate::access::{Kind, RefusalKind, Rights, SubjectName, TokenDigest, Verb};
+use crate::access::{Kind, Permissions, RefusalKind, SubjectName, TokenDigest, Verb};
 use crate::exposure::{Party, Subject};
 use crate::id::NodeId;
 use crate::secret::{Class, VersionRef};
@@ -11,7 +11,7 @@ use crate::state::command::Refusal;
 use crate::state::{State, no_version};
 use crate::time::Timestamp;
 
-impl Rights {
+impl Permissions {
     /// Returns the report on `case:NUMBER`, or on a subject. It is not filtered for the caller yet.
     pub fn find_report(
         &self,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::iter;
 
-use crate::access::{AccessRefusal, Kind, Names, RefusalKind, Rights, Verb};
+use crate::access::{AccessRefusal, Kind, Names, Permissions, RefusalKind, Verb};
 use crate::kv::{Folder, KEYS_MAX, MountName};
 use crate::name::Folded;
 use crate::secret::Class;
@@ -19,23 +19,31 @@ impl Folder {
     }
 }
 
-impl Rights {
+impl Permissions {
     /// Checks that the caller may see at least one name in a folder, whether or not it exists.
     pub fn require_within(&self, folder: &Folder) -> Result<(), AccessRefusal> {
         if self.visible_patterns(Kind::Secret).iter().any(|names| folder.overlaps(names)) {
             return Ok(());
         }
-        self.require(&folder.right(Verb::See))
+        self.require(&folder.permission(Verb::See))
     }
 }
 
 impl State {
     /// Returns up to `limit` of a folder's visible keys that sort after `after`. Subfolders end
     /// with `/`.
-    pub fn keys(&self, rights: &Rights, folder: &Folder, after: &str, limit: usize) -> Vec<String> {
+    pub fn keys(
+        &self,
+        permissions: &Permissions,
+        folder: &Folder,
+        after: &str,
+        limit: usize,
+    ) -> Vec<String> {
         match folder {
-            Folder::Plain => self.plain_keys(rights, Class::Secret, after, limit),
-            Folder::Paths(prefix) => self.path_keys(rights, Class::Secret, prefix, after, limit),
+            Folder::Plain => self.plain_keys(permissions, Class::Secret, after, limit),
+            Folder::Paths(prefix) => {
+                self.path_keys(permissions, Class::Secret, prefix, after, limit)
+            }
         }
     }
 
@@ -43,32 +51,38 @@ impl State {
     /// its folders first and then the plain names.
     pub fn entries(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         class: Class,
         prefix: &str,
         after: &str,
         limit: usize,
     ) -> Vec<String> {
         if prefix.is_empty() && !after.is_empty() && !after.ends_with('/') {
-            return self.plain_keys(rights, class, after, limit);
+            return self.plain_keys(permissions, class, after, limit);
         }
-        let mut keys = self.path_keys(rights, class, prefix, after, limit);
+        let mut keys = self.path_keys(permissions, class, prefix, after, limit);
         if prefix.is_empty() {
-            keys.extend(self.plain_keys(rights, class, "", limit.saturating_sub(keys.len())));
+            keys.extend(self.plain_keys(permissions, class, "", limit.saturating_sub(keys.len())));
         }
         keys
     }
 
-    fn plain_keys(&self, rights: &Rights, class: Class, after: &str, limit: usize) -> Vec<String> {
+    fn plain_keys(
+        &self,
+        permissions: &Permissions,
+        class: Class,
+        after: &str,
+        limit: usize,
+    ) -> Vec<String> {
         let after = Folded::of(after);
         let names =
-            rights.list(class, self.of_class(class), Some(&after)).map(|object| &object.name);
+            permissions.list(class, self.of_class(class), Some(&after)).map(|object| &object.name);
         names.take_while(|name| !name.is_path()).take(limit).map(ToString::to_string).collect()
     }
 
     fn path_keys(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         class: Class,
         prefix: &str,
         after: &str,
@@ -76,7 +90,7 @@ impl State {
     ) -> Vec<String> {
         let mut keys: Vec<String> = Vec::new();
         // The patterns are sorted and disjoint, so each continues where the last one stopped.
-        for names in rights.visible_patterns(class.into()) {
+        for names in permissions.visible_patterns(class.into()) {
             if names.is_all() || names.is_path() {
                 let after = keys.last().map_or(after, String::as_str).to_owned();
                 let remaining = limit.saturating_sub(keys.len());
@@ -114,14 +128,17 @@ impl State {
     }
 
     /// Returns the existing mounts under which the caller may see secrets.
-    pub fn visible_mounts(&self, rights: &Rights) -> Result<BTreeSet<MountName>, AccessRefusal> {
-        let used = self.path_keys(rights, Class::Secret, "", "", KEYS_MAX.saturating_add(1));
+    pub fn visible_mounts(
+        &self,
+        permissions: &Permissions,
+    ) -> Result<BTreeSet<MountName>, AccessRefusal> {
+        let used = self.path_keys(permissions, Class::Secret, "", "", KEYS_MAX.saturating_add(1));
         if used.len() > KEYS_MAX {
             let text = format!("cannot list more than {KEYS_MAX} mounts: use 'coffer secret ls'");
             return Err(RefusalKind::Full.with_message(text));
         }
         let used = used.iter().filter_map(|key| MountName::parse(key.trim_end_matches('/')).ok());
-        let visible = rights.visible_patterns(Kind::Secret);
+        let visible = permissions.visible_patterns(Kind::Secret);
         let configured = self.mounts.keys().cloned().chain(MountName::built_in()).filter(|name| {
             let folder = name.folder();
             visible.iter().any(|names| folder.overlaps(names))

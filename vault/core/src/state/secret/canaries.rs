@@ -97,8 +97,8 @@ impl State {
         now: Timestamp,
     ) -> Option<&Approver> {
         let author = self.canary_authors.get(&object.id);
-        let rights = self.policy.rights_of_approver(author, now);
-        author.filter(|_| !rights.may(Verb::Write, class, object.name.as_str()))
+        let permissions = self.policy.permissions_of_approver(author, now);
+        author.filter(|_| !permissions.may(Verb::Write, class, object.name.as_str()))
     }
 
     /// Returns the outcome of the object's last canary, but only if that canary tested the newest

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::access::{Kind, Rights, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::id::ObjectId;
 use crate::secret::Secret;
 use crate::secret::expiry::ExpiryChange;
@@ -47,7 +47,7 @@ impl State {
     /// Returns the next `limit` secrets to expire among those that the caller may see.
     pub fn next_expiries(
         &self,
-        rights: &Rights,
+        permissions: &Permissions,
         now: Timestamp,
         limit: usize,
     ) -> Vec<&ExpiringSecret> {
@@ -62,7 +62,7 @@ impl State {
             let rank = upcoming.partition_point(|other| other.expires_at <= secret.expires_at);
             if rank < limit
                 && secret.expires_at > now
-                && rights.may(Verb::See, Kind::Secret, &secret.name)
+                && permissions.may(Verb::See, Kind::Secret, &secret.name)
             {
                 upcoming.insert(rank, secret);
                 upcoming.truncate(limit);

@@ -8,7 +8,7 @@ mod schedules;
 
 pub use due::DueStep;
 
-use crate::access::{Kind, RefusalKind, Rights, Verb};
+use crate::access::{Kind, Permissions, RefusalKind, Verb};
 use crate::audit::ClusterAction;
 use crate::id::ServiceId;
 use crate::secret::canary::Failure;
@@ -62,7 +62,7 @@ impl State {
             (due, _) => self.take_step(stamp, secret, &mut rotation, due),
         };
         let detail = result.unwrap_or_else(|refusal| {
-            let reason = Rights::default().redact(refusal).to_string();
+            let reason = Permissions::default().redact(refusal).to_string();
             self.fail(stamp, &mut rotation, Failure { service: String::new(), reason })
         });
         let author = rotation.author.as_ref().map(ToString::to_string);
@@ -224,8 +224,8 @@ impl State {
     /// service.
     fn audited_problem<'a>(&self, rotation: &'a Rotation) -> Option<&'a str> {
         let Failure { service, reason } = rotation.failure.as_ref()?;
-        let rights = self.policy.rights_of_approver(rotation.author.as_ref(), self.clock);
-        let is_visible = service.is_empty() || rights.may(Verb::See, Kind::Service, service);
+        let permissions = self.policy.permissions_of_approver(rotation.author.as_ref(), self.clock);
+        let is_visible = service.is_empty() || permissions.may(Verb::See, Kind::Service, service);
         Some(if is_visible { reason } else { "it is waiting for another team's service" })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{Kind, RequiredRight, Rights, Verb};
+use crate::access::{Kind, Permissions, RequiredPermission, Verb};
 use crate::consul_kv;
 use crate::id::ObjectId;
 use crate::name::SecretName;
@@ -19,7 +19,7 @@ pub enum Transfer {
     Copy,
 }
 
-impl Rights {
+impl Permissions {
     /// Finds the source of a move or copy, and checks that the caller could carry it out now.
     pub fn find_source<'a>(
         &self,
@@ -40,21 +40,21 @@ impl Rights {
 }
 
 impl State {
-    /// Returns the rights required for a move or copy. The caller may be able to read and grant the
-    /// target, and therefore needs both of those rights on the source.
+    /// Returns the permissions required for a move or copy. The caller may be able to read and grant the
+    /// target, and therefore needs both of those permissions on the source.
     pub(in crate::state) fn needs_to_transfer(
         &self,
         transfer: Transfer,
         source: ObjectId,
         target: &SecretName,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         let on_source = |verb| self.need_on_value(verb, Class::Secret, source);
         let mut needs: Vec<_> = [Verb::Read, Verb::Use].into_iter().filter_map(on_source).collect();
         if transfer == Transfer::Move {
             needs.extend(on_source(Verb::Remove));
             needs.extend(self.need_for_api_secret(source));
         }
-        needs.push(RequiredRight::new(Verb::Write, Kind::Secret, target.shared()));
+        needs.push(RequiredPermission::new(Verb::Write, Kind::Secret, target.shared()));
         needs
     }
 
@@ -141,7 +141,7 @@ impl State {
         source: (ObjectId, u32),
         copy: NewObject,
     ) -> Result<Outcome, Refusal> {
-        // No rights are checked on a missing source, so it must still exist.
+        // No permissions are checked on a missing source, so it must still exist.
         self.require_readable(&[source], stamp.at)?;
         self.create_secrets(stamp, Class::Secret, vec![copy])
     }

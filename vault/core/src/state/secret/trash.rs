@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::access::{Binding, Kind, Names, RefusalKind, RequiredRight, Rights, Verb};
+use crate::access::{Binding, Kind, Names, Permissions, RefusalKind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
@@ -21,7 +21,7 @@ use crate::time::Timestamp;
 /// do not each need a purge of their own.
 const HEADROOM_BYTES_MAX: u64 = 1 << 20;
 
-impl Rights {
+impl Permissions {
     /// Finds the deleted secret with this full ID, or else the most recently deleted ones with this
     /// name, newest first. Only secrets that the caller may see are considered.
     pub fn find_deleted(
@@ -150,19 +150,22 @@ impl State {
         Box::new(secrets.into_iter())
     }
 
-    pub(in crate::state) fn needs_of_trash(&self, change: &TrashChange) -> Vec<RequiredRight> {
+    pub(in crate::state) fn needs_of_trash(&self, change: &TrashChange) -> Vec<RequiredPermission> {
         let verb = match change.step {
             TrashStep::Undelete => Verb::Write,
             TrashStep::Purge => Verb::Remove,
             TrashStep::Expire | TrashStep::MakeRoom(_) => {
-                return vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)];
+                return vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)];
             }
         };
-        let required_right = |id: &ObjectId| {
+        let required_permission = |id: &ObjectId| {
             let name = self.trash.get(*id)?.secret.name.shared();
-            Some(RequiredRight { id: Some(*id), ..RequiredRight::new(verb, Kind::Secret, name) })
+            Some(RequiredPermission {
+                id: Some(*id),
+                ..RequiredPermission::new(verb, Kind::Secret, name)
+            })
         };
-        change.ids.iter().filter_map(required_right).collect()
+        change.ids.iter().filter_map(required_permission).collect()
     }
 
     /// Keeps a secret that is being removed. A running canary is aborted.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::access::{Kind, RefusalKind, Rights, Verb};
+use crate::access::{Kind, Permissions, RefusalKind, Verb};
 use crate::id::{NodeId, ServiceId};
 use crate::secret::Meta;
 use crate::service::assignment::VolumeAssignment;
@@ -107,7 +107,11 @@ impl State {
     }
 
     /// Rejects a change that takes a volume from a node that has, or may have, holders of it.
-    pub fn refuse_displacement(&self, after: &Self, rights: &Rights) -> Result<(), VolumeInUse> {
+    pub fn refuse_displacement(
+        &self,
+        after: &Self,
+        permissions: &Permissions,
+    ) -> Result<(), VolumeInUse> {
         let mut holders = Vec::new();
         let uses = self
             .volume_reports()
@@ -128,7 +132,7 @@ impl State {
 
             let node = self.node_name(id);
             let names = reported.chain(unknown);
-            if rights.may(Verb::See, Kind::Service, &usage.volume) {
+            if permissions.may(Verb::See, Kind::Service, &usage.volume) {
                 holders.extend(
                     names.map(|name| format!("{name} on {node} (volume {})", usage.volume)),
                 );

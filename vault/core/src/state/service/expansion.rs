@@ -34,7 +34,7 @@ pub enum FolderProblem {
     )]
     Outgrown,
     #[error(
-        "it gets no new names, because {0} approved its folders and lost the right to use them. Anyone who has that right takes over by updating it"
+        "it gets no new names, because {0} approved its folders and lost the permission to use them. Anyone who has that permission takes over by updating it"
     )]
     Unapproved(String),
     #[error("it is frozen, and gets nothing new until someone adopts it. See: coffer exposure ls")]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::expansion::{Expansion, FolderProblem, Omission, delivered_forms};
-use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, Verb};
+use crate::access::{FOREVER, Kind, Permissions, RefusalKind, RequiredPermission, Verb};
 use crate::environment::{Environment, FOLLOWERS_MAX, Folder, STAGE};
 use crate::id::{ObjectId, ServiceId};
 use crate::name::Folded;
@@ -31,11 +31,11 @@ pub struct FolderNotices {
     pub volumes: Vec<ServiceId>,
 }
 
-/// Returns the rights required to follow a spec's folders. Following lasts, so the right must too.
-pub(in crate::state) fn on_folders(spec: &ServiceSpec) -> impl Iterator<Item = RequiredRight> {
-    spec.task.environment.folders.iter().map(|folder| RequiredRight {
+/// Returns the permissions required to follow a spec's folders. Following lasts, so the permission must too.
+pub(in crate::state) fn on_folders(spec: &ServiceSpec) -> impl Iterator<Item = RequiredPermission> {
+    spec.task.environment.folders.iter().map(|folder| RequiredPermission {
         until: FOREVER,
-        ..RequiredRight::new(Verb::Use, Kind::Secret, format!("{folder}*"))
+        ..RequiredPermission::new(Verb::Use, Kind::Secret, format!("{folder}*"))
     })
 }
 
@@ -54,7 +54,7 @@ impl ServiceSpec {
     }
 }
 
-impl Rights {
+impl Permissions {
     /// Returns the followers of these names' folders, each after its description for the caller.
     pub fn followers<'a>(
         &self,
@@ -256,12 +256,18 @@ impl State {
             return false;
         }
 
-        let rights = self.policy.rights_of_approver(service.approver.as_ref(), self.clock);
-        rights.is_root() || on_folders(spec).all(|need| rights.binding_for(&need).is_some())
+        let permissions =
+            self.policy.permissions_of_approver(service.approver.as_ref(), self.clock);
+        permissions.is_root()
+            || on_folders(spec).all(|need| permissions.binding_for(&need).is_some())
     }
 
     /// Returns whether an action sets a spec that has folders, and the caller may follow them.
-    pub(in crate::state) fn approves_folders(&self, rights: &Rights, action: &Action) -> bool {
+    pub(in crate::state) fn approves_folders(
+        &self,
+        permissions: &Permissions,
+        action: &Action,
+    ) -> bool {
         let spec = if let Action::Service(ServiceAction::Rollback(id, _)) = action {
             self.services.get(id.object()).and_then(|service| service.previous.as_deref())
         } else {
@@ -270,7 +276,7 @@ impl State {
 
         spec.is_some_and(|spec| {
             !spec.task.environment.folders.is_empty()
-                && on_folders(spec).all(|need| rights.require(&need).is_ok())
+                && on_folders(spec).all(|need| permissions.require(&need).is_ok())
         })
     }
 

@@ -1,5 +1,5 @@
 //! Tests for the authorization of commands as they are applied. They cover vulnerabilities found in
-//! other secret managers, and rights that could be used to escalate privileges.
+//! other secret managers, and permissions that could be used to escalate privileges.
 
 mod aftermath;
 mod certificates;
@@ -23,8 +23,8 @@ use coffer_pki::ssh::Fingerprint;
 
 use super::*;
 use crate::access::{
-    Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, PolicyChange,
-    RefusalKind, Rights, Role as Bound, SubjectName, Verb,
+    Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, Permissions,
+    PolicyChange, RefusalKind, Role as Bound, SubjectName, Verb,
 };
 use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::id::TokenId;
@@ -182,8 +182,8 @@ impl World {
             .map_or_else(String::new, |refusal| refusal.to_string())
     }
 
-    fn rights(&self, session: &str) -> Rights {
-        self.state.rights(Some(&actor(session)), self.now)
+    fn permissions(&self, session: &str) -> Permissions {
+        self.state.permissions(Some(&actor(session)), self.now)
     }
 
     fn later(&self, secs: u64) -> Timestamp {
@@ -280,7 +280,7 @@ fn each_role_allows_exactly_its_actions() {
 }
 
 #[test]
-fn registry_credentials_require_the_right_to_use_them() {
+fn registry_credentials_require_the_permission_to_use_them() {
     let world = shop();
     let registry_spec = |name| {
         with(spec_with_secrets("shop-x", &[name]), |task| {
@@ -301,7 +301,7 @@ fn rollback_requires_use_of_restored_grants() {
 }
 
 #[test]
-fn denial_names_missing_right_but_no_hidden_objects() {
+fn denial_names_missing_permission_but_no_hidden_objects() {
     let world = shop();
     let hidden = id_of("bank-db");
     let remove = |name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)));
@@ -332,7 +332,7 @@ fn denial_names_missing_right_but_no_hidden_objects() {
 }
 
 #[test]
-fn grant_cannot_outlast_the_granters_own_rights() {
+fn grant_cannot_outlast_the_granters_own_permissions() {
     let mut world = World::with_bindings(&["temp", "bob developer *", "eve"]);
     let hour = world.later(3_600);
     let past_hour = world.later(3_601);
@@ -356,7 +356,7 @@ fn grant_cannot_outlast_the_granters_own_rights() {
     }
     assert_eq!(world.error_for("temp", grant_role("eve admin *", hour)), "");
     world.now = hour;
-    assert!(!world.rights("temp").may(Verb::See, Of::Node, ""));
+    assert!(!world.permissions("temp").may(Verb::See, Of::Node, ""));
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn attribution_includes_identity_login_and_binding() {
     world.apply_as_root([join("bank", "dev"), grant_role("bank admin bank-*", FOREVER)]);
     let attribution = world
         .state
-        .attribute(&world.rights("dev"), &grant_role("ci reader bank-db", FOREVER))
+        .attribute(&world.permissions("dev"), &grant_role("ci reader bank-db", FOREVER))
         .unwrap();
     assert!(
         attribution.login.starts_with("session 64657600 by SSH key SHA256:ZGV2"),
@@ -453,7 +453,7 @@ fn binding_limit_ignores_expired_bindings() {
 }
 
 #[test]
-fn changing_a_template_requires_rights_to_reachable_secrets() {
+fn changing_a_template_requires_permissions_to_reachable_secrets() {
     let mut world = shop();
     let template =
         NewObject { id: id_of("shop-conf"), is_template: true, ..new_secret(0, "shop-conf") };
@@ -533,8 +533,8 @@ fn writer_can_see_which_services_read_a_value() {
         ("dev", Verb::Write, "bank-db", ""),
         ("dev", Verb::Read, "shop-db", ""),
     ] {
-        let need = crate::access::RequiredRight::new(verb, Of::Secret, name);
-        let services = world.rights(session).services_changed_by(&world.state, &need);
+        let need = crate::access::RequiredPermission::new(verb, Of::Secret, name);
+        let services = world.permissions(session).services_changed_by(&world.state, &need);
         assert_eq!(services.join(" "), expected, "{session}: {need}");
     }
 }

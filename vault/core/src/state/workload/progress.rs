@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::TaskCertificateState;
-use crate::access::{AccessRefusal, Kind, RefusalKind, Rights, Verb};
+use crate::access::{AccessRefusal, Kind, Permissions, RefusalKind, Verb};
 use crate::acme::KeyBlock;
 use crate::id::ObjectId;
 use crate::service::holder::HolderState;
@@ -76,7 +76,7 @@ pub struct CertificateProblems {
     pub is_rotation_stalled: bool,
 }
 
-impl Rights {
+impl Permissions {
     pub fn can_see_certificate(&self, record: &Record) -> bool {
         self.may(Verb::See, Kind::Cert, record.request.scope()) || self.oversees(record)
     }

@@ -1,4 +1,4 @@
-//! Wakes blocking queries. While any are waiting, one task follows the log and the callers' rights,
+//! Wakes blocking queries. While any are waiting, one task follows the log and the callers' permissions,
 //! so that a query runs only when something that concerns it has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::access::{Binding, Rights};
+use coffer_core::access::{Binding, Permissions};
 use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use coffer_core::state::State;
 use coffer_core::state::command::ObjectKind;
@@ -26,7 +26,7 @@ use crate::node::Daemon;
 
 /// The limit on waiting queries. Beyond it, the caller with the most loses its oldest.
 const WAITERS: ConnectionLimits = ConnectionLimits { total: 8_192, per_key: 2_048 };
-/// How often rights are checked, once for each login. They can expire without a log entry.
+/// How often permissions are checked, once for each login. They can expire without a log entry.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum pause between checks of the log, which batches the entries of a busy cluster.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -72,7 +72,7 @@ impl Waiters {
 
     pub(super) fn add(context: WaitContext, reader: &Reader, topic: Topic) -> Waiter {
         let waiters = Arc::clone(&context.waiters);
-        let rights = reader.rights();
+        let permissions = reader.permissions();
         let mut channels = waiters.channels.lock();
         let channels = channels.get_or_insert_with(|| {
             let manager = Arc::clone(&reader.manager);
@@ -82,7 +82,7 @@ impl Waiters {
         });
         let new_login = || Login { reader: reader.clone(), bindings: watch::Sender::default() };
         let login = channels.logins.entry((context.payer, reader.key())).or_insert_with(new_login);
-        login.publish(&rights);
+        login.publish(&permissions);
         Waiter {
             slot: None,
             topic: channels.topics.entry(topic).or_default().subscribe(),
@@ -134,7 +134,7 @@ impl Waiters {
         }
     }
 
-    /// Wakes the queries whose rights have changed. Returns whether the task is still needed.
+    /// Wakes the queries whose permissions have changed. Returns whether the task is still needed.
     fn check(&self, manager: &Arc<Manager>, is_leaderless: bool) -> bool {
         let is_serving = self.daemon.manager().is_ok_and(|current| Arc::ptr_eq(&current, manager));
         let view = manager.consensus().view();
@@ -144,7 +144,7 @@ impl Waiters {
         channels.topics.retain(|_, sender| !sender.is_closed());
         channels.logins.retain(|_, login| !login.bindings.is_closed());
         for login in channels.logins.values() {
-            login.publish(&login.reader.rights_in(&view.state));
+            login.publish(&login.reader.permissions_in(&view.state));
         }
         send_if_different(&channels.is_leaderless, is_leaderless);
         true
@@ -152,14 +152,15 @@ impl Waiters {
 }
 
 impl Login {
-    fn publish(&self, rights: &Rights) {
-        let bindings = rights.require_login().ok().map(|()| rights.bindings().cloned().collect());
+    fn publish(&self, permissions: &Permissions) {
+        let bindings =
+            permissions.require_login().ok().map(|()| permissions.bindings().cloned().collect());
         send_if_different(&self.bindings, bindings);
     }
 }
 
 impl Waiter {
-    /// Waits until the result or the caller's rights may have changed.
+    /// Waits until the result or the caller's permissions may have changed.
     pub(super) async fn wait_for_change(&mut self) -> Result<(), Status> {
         let Self { context, slot, topic, bindings, is_leaderless } = self;
         if let Some(reservation) = &context.reserved {

@@ -1,7 +1,7 @@
 //! The `Access` service: identities, permissions and logins.
 
 use coffer_core::access::{
-    Binding, IdentityChange, Kind, PolicyChange, RequiredRight, Rights, Role, Verb,
+    Binding, IdentityChange, Kind, PolicyChange, RequiredPermission, Permissions, Role, Verb,
 };
 use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use coffer_core::name::{Folded, Named};
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::subjects::{
     self, decode_binding, encode_binding, expiry_from_nanos, expiry_to_nanos, name_from,
-    new_identity_change, parse_required_right,
+    new_identity_change, parse_required_permission,
 };
 use super::{login, trust};
 use crate::api::convert::{self, nanos, request_context};
@@ -74,11 +74,11 @@ impl Access for Daemon {
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
-        let rights = manager.rights(&view.state, &context);
-        let identity = rights.identity();
+        let permissions = manager.permissions(&view.state, &context);
+        let identity = permissions.identity();
 
         let mut limits = Vec::new();
-        for (operation, remaining) in manager.remaining_allowances(&context, &rights) {
+        for (operation, remaining) in manager.remaining_allowances(&context, &permissions) {
             let Rate { burst, every_secs } = operation.rate();
             let operation = operation.display_name().to_owned();
             limits.push(v1::RateLimit { operation, remaining, burst, every_secs });
@@ -86,12 +86,12 @@ impl Access for Daemon {
 
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
-            login: describe_login(&view.state, &rights, &context.actor.unwrap_or(Actor::CLUSTER)),
-            is_root: rights.is_root(),
+            login: describe_login(&view.state, &permissions, &context.actor.unwrap_or(Actor::CLUSTER)),
+            is_root: permissions.is_root(),
             is_suspended: identity.is_some_and(|identity| identity.is_suspended),
-            groups: rights.subjects().skip(identity.iter().len()).map(str::to_owned).collect(),
-            bindings: rights.bindings().map(encode_binding).collect(),
-            session_until: rights.session().map_or(0, |session| nanos(session.until)),
+            groups: permissions.subjects().skip(identity.iter().len()).map(str::to_owned).collect(),
+            bindings: permissions.bindings().map(encode_binding).collect(),
+            session_until: permissions.session().map_or(0, |session| nanos(session.until)),
             identity_until: identity.map_or(0, |identity| expiry_to_nanos(identity.until)),
             cluster_id: manager.membership().cluster.to_string(),
             limits,
@@ -107,27 +107,27 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CanIRequest { verb, kind, name, subject } = request.into_inner();
-        let required = parse_required_right(&verb, &kind, &name)?;
+        let required = parse_required_permission(&verb, &kind, &name)?;
 
         let policy = view.state.policy();
         let now = manager.now();
-        let caller_rights = manager.rights(&view.state, &context);
-        let rights = if subject.is_empty() {
-            caller_rights.clone()
+        let caller_permissions = manager.permissions(&view.state, &context);
+        let permissions = if subject.is_empty() {
+            caller_permissions.clone()
         } else {
-            caller_rights.require(&right_to_query(&required)).or_status()?;
+            caller_permissions.require(&permission_to_query(&required)).or_status()?;
             let subject = name_from(&subject)?;
-            policy.rights_of_subject(policy.require_subject(&subject).or_status()?, now)
+            policy.permissions_of_subject(policy.require_subject(&subject).or_status()?, now)
         };
 
-        let allowed = rights.require(&required).is_ok();
+        let allowed = permissions.require(&required).is_ok();
         let mut response = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
-            response.binding = match rights.binding_for(&required) {
+            response.binding = match permissions.binding_for(&required) {
                 binding if subject.is_empty() => binding.map(encode_binding),
-                binding => binding.map(|binding| visible_binding(&caller_rights, binding)),
+                binding => binding.map(|binding| visible_binding(&caller_permissions, binding)),
             };
-            response.services = caller_rights.services_changed_by(&view.state, &required);
+            response.services = caller_permissions.services_changed_by(&view.state, &required);
         } else {
             response.roles =
                 Role::allowing(required.verb, required.kind).map(|role| role.to_string()).collect();
@@ -141,19 +141,19 @@ impl Access for Daemon {
         &self,
         request: Request<v1::WhoRequest>,
     ) -> Result<Response<v1::WhoResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::WhoRequest { verb, kind, name } = request.into_inner();
-        let required = parse_required_right(&verb, &kind, &name)?;
-        rights.require(&right_to_query(&required)).or_status()?;
+        let required = parse_required_permission(&verb, &kind, &name)?;
+        permissions.require(&permission_to_query(&required)).or_status()?;
         let mut all_holders =
-            view.state.policy().holders(&required, manager.now()).map(|holder| v1::RightHolder {
+            view.state.policy().holders(&required, manager.now()).map(|holder| v1::PermissionHolder {
                 subject: holder.subject.to_string(),
-                binding: Some(visible_binding(&rights, &holder.binding)),
+                binding: Some(visible_binding(&permissions, &holder.binding)),
                 by_use: holder.is_by_use,
             });
         let holders = all_holders.by_ref().take(HOLDERS_MAX).collect();
         let is_read = (required.verb, required.kind) == (Verb::Read, Kind::Secret);
-        let followers = rights.followers(&view.state, is_read.then_some(name.as_str()));
+        let followers = permissions.followers(&view.state, is_read.then_some(name.as_str()));
         Ok(Response::new(v1::WhoResponse {
             holders,
             is_truncated: all_holders.next().is_some(),
@@ -165,7 +165,7 @@ impl Access for Daemon {
         &self,
         request: Request<v1::ListAccessRequest>,
     ) -> Result<Response<v1::ListAccessResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         // Do not convert the cursor to lowercase, because the names of an OIDC provider's groups
         // are case-sensitive.
         let after = &request.get_ref().after;
@@ -174,7 +174,7 @@ impl Access for Daemon {
         let now = manager.now();
         let mut page = convert::Page::new(limit);
         for name in state.policy().subjects_after(after) {
-            let subject = subjects::encode_subject(state, &rights, &name, now);
+            let subject = subjects::encode_subject(state, &permissions, &name, now);
             if subject.is_some_and(|subject| !page.push(name.as_str(), subject)) {
                 break;
             }
@@ -188,14 +188,14 @@ impl Access for Daemon {
         request: Request<v1::GrantRequest>,
     ) -> Result<Response<v1::GrantResponse>, Status> {
         let context = request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::GrantRequest { binding, dry_run } = request.into_inner();
         let binding = decode_binding(binding)?;
         let state = &view.state;
 
         let change = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
-            state.authorize(&rights, &Action::Access(change.clone()), manager.now()).or_status()?;
+            state.authorize(&permissions, &Action::Access(change.clone()), manager.now()).or_status()?;
             state.policy().with_change(&change, manager.now()).map(|_| state.index()).or_status()?
         } else {
             manager.act_for(context, Action::Access(change)).await?.index
@@ -237,7 +237,7 @@ impl Access for Daemon {
         request: Request<v1::InviteRequest>,
     ) -> Result<Response<v1::InviteResponse>, Status> {
         let context = request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::InviteRequest { name, role, names, until, addr } = request.into_inner();
 
         let has_binding = !role.is_empty() || !names.is_empty() || until != 0;
@@ -250,7 +250,7 @@ impl Access for Daemon {
         let change =
             IdentityChange { invite, grant: grant.transpose()?, ..new_identity_change(&name)? };
         let action = Action::Access(PolicyChange::Identity(Box::new(change)));
-        view.state.authorize(&rights, &action, manager.now()).or_status()?;
+        view.state.authorize(&permissions, &action, manager.now()).or_status()?;
 
         let addr = login::resolve_login_addr(&manager, &view.state, &addr)?;
         let line = login::build_login_line(&manager, addr, Some(code)).await?;
@@ -332,8 +332,8 @@ impl Access for Daemon {
         &self,
         request: Request<v1::ListIssuersRequest>,
     ) -> Result<Response<v1::ListIssuersResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
-        rights.require(&RequiredRight::on_all(Verb::See, Kind::Access)).or_status()?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        permissions.require(&RequiredPermission::on_all(Verb::See, Kind::Access)).or_status()?;
         Ok(Response::new(v1::ListIssuersResponse {
             issuers: trust::issuer_messages(&manager, view.state.policy()),
         }))
@@ -364,14 +364,14 @@ impl Access for Daemon {
 }
 
 /// Returns the permission required to ask who else has `required`.
-fn right_to_query(required: &RequiredRight) -> RequiredRight {
-    RequiredRight { verb: Verb::See, kind: Kind::Access, ..required.clone() }
+fn permission_to_query(required: &RequiredPermission) -> RequiredPermission {
+    RequiredPermission { verb: Verb::See, kind: Kind::Access, ..required.clone() }
 }
 
 /// Converts another subject's binding. If it covers more names than the caller may see, only the
 /// role is shown.
-fn visible_binding(rights: &Rights, binding: &Binding) -> v1::Binding {
-    if rights.may(Verb::See, Kind::Access, binding.names.as_str()) {
+fn visible_binding(permissions: &Permissions, binding: &Binding) -> v1::Binding {
+    if permissions.may(Verb::See, Kind::Access, binding.names.as_str()) {
         return encode_binding(binding);
     }
     let subject = "(hidden)".to_owned();
@@ -379,15 +379,15 @@ fn visible_binding(rights: &Rights, binding: &Binding) -> v1::Binding {
     v1::Binding { subject, role: binding.role.to_string(), names, until: 0 }
 }
 
-fn describe_login(state: &State, rights: &Rights, actor: &Actor) -> String {
+fn describe_login(state: &State, permissions: &Permissions, actor: &Actor) -> String {
     let node = actor.node.and_then(|node| state.node(node));
     let host = node.map_or("this manager", |node| node.hostname.as_str());
-    match (rights.session(), &actor.client) {
+    match (permissions.session(), &actor.client) {
         (Some(session), _) => session.to_string(),
         (None, Some(client)) => {
             format!("certificate {} of {}", client.serial_text(), client.name())
         }
-        (None, None) if rights.is_root() => format!("root on {host}"),
+        (None, None) if permissions.is_root() => format!("root on {host}"),
         (None, None) => format!("user {} on {host}", actor.uid),
     }
 }

@@ -39,10 +39,10 @@ impl AcmeKeys for Daemon {
         &self,
         request: Request<v1::ListAcmeKeysRequest>,
     ) -> Result<Response<v1::ListAcmeKeysResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
+        let (_, view, permissions) = self.view_for(&request).await?;
         let keys = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
-        let visible = keys.filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()));
-        let may_see_credentials = rights.may(Verb::See, Kind::Access, "*");
+        let visible = keys.filter(|key| permissions.may(Verb::See, Kind::Cert, key.spec.scope()));
+        let may_see_credentials = permissions.may(Verb::See, Kind::Access, "*");
         let now = self.manager()?.wall_time();
 
         let keys = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
@@ -88,10 +88,10 @@ impl Daemon {
         action: fn(ObjectId) -> AcmeAction,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let context = request_context(request, &[])?;
-        let (manager, view, rights) = self.view_for(request).await?;
+        let (manager, view, permissions) = self.view_for(request).await?;
         let key = ObjectId::parse(id).ok().and_then(|id| view.state.acme().key(id));
         let key = key
-            .filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()))
+            .filter(|key| permissions.may(Verb::See, Kind::Cert, key.spec.scope()))
             .ok_or_else(|| {
                 Status::not_found("ACME key not found: pass a full ID from 'coffer cert acme ls'")
             })?;

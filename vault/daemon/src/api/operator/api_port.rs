@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::cluster::api_port::{
     ApiAddr, ApiCertificate, ApiChange, ApiNames, ApiSettingsError, ConsulAddr, TlsVersion,
 };
@@ -51,9 +51,9 @@ pub(super) async fn parse_certificate(
         return Ok(ApiCertificate::Issued);
     }
     let state = manager.read().await?.state;
-    let rights = manager.rights(&state, context);
+    let permissions = manager.permissions(&state, context);
     let find = |name| {
-        let secret = rights.find_secret(&state, Class::Secret, name);
+        let secret = permissions.find_secret(&state, Class::Secret, name);
         secret.map(|secret| secret.id).map_err(coffer_manager::CallError::from)
     };
     let chain = find(&secrets.chain)?;
@@ -91,7 +91,7 @@ pub(super) async fn describe(
         balancers: api.balancers.to_strings(),
         min_tls: api.min_tls.as_str().to_owned(),
         names: api.names.as_slice().to_vec(),
-        secrets: secret_names(&state, &manager.rights(&state, context), api.certificate),
+        secrets: secret_names(&state, &manager.permissions(&state, context), api.certificate),
         ca: client_ca(manager, &state),
         managers,
     })
@@ -105,12 +105,12 @@ pub(super) fn client_ca(manager: &Manager, state: &State) -> String {
 
 fn secret_names(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     certificate: ApiCertificate,
 ) -> Option<v1::ApiPortSecrets> {
     let [chain, key] = certificate.secrets()?.map(|id| {
         let name = state.secrets().get(id).map(|secret| secret.name.to_string());
-        name.filter(|name| rights.may(Verb::See, Kind::Secret, name))
+        name.filter(|name| permissions.may(Verb::See, Kind::Secret, name))
             .unwrap_or_else(|| HIDDEN.into())
     });
     Some(v1::ApiPortSecrets { chain, key })

@@ -61,7 +61,7 @@ impl AuditService for Daemon {
         let responses = ReceiverStream::new(receiver);
         let Some(reader) = reader else { return Ok(Response::new(Box::pin(responses))) };
         let responses =
-            reader.while_allowed(responses, |rights| rights.require_some(Verb::Read, Kind::Audit));
+            reader.while_allowed(responses, |permissions| permissions.require_some(Verb::Read, Kind::Audit));
         Ok(Response::new(responses))
     }
 

@@ -1,6 +1,6 @@
 //! The `Catalog` service.
 
-use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
 use coffer_core::catalog::{CatalogNode, Health, Instance, listing};
 use coffer_core::state::State;
 use coffer_proto::v1;
@@ -19,9 +19,9 @@ impl v1::catalog_server::Catalog for Daemon {
     ) -> Result<Response<v1::CatalogServicesResponse>, Status> {
         let blocking = request.get_ref().blocking;
         let index_of = index_for(Kind::Service);
-        let (_, view, rights) =
+        let (_, view, permissions) =
             self.blocking_view(&request, blocking, Topic::Catalog, index_of).await?;
-        let services = view.state.catalog_services(&rights).into_iter();
+        let services = view.state.catalog_services(&permissions).into_iter();
         let services = services
             .map(|(name, tags)| v1::CatalogService { name, tags: tags.into_iter().collect() })
             .collect();
@@ -34,19 +34,19 @@ impl v1::catalog_server::Catalog for Daemon {
         request: Request<v1::CatalogInstancesRequest>,
     ) -> Result<Response<v1::CatalogResponse>, Status> {
         let query = request.get_ref();
-        let index_of = |state: &State, rights: &Rights| match &query.scope {
+        let index_of = |state: &State, permissions: &Permissions| match &query.scope {
             Some(Scope::Service(name)) => {
                 let required =
-                    RequiredRight::new(Verb::See, Kind::Service, name.to_ascii_lowercase());
-                rights.require(&required).or_status().map(|()| state.catalog_index())
+                    RequiredPermission::new(Verb::See, Kind::Service, name.to_ascii_lowercase());
+                permissions.require(&required).or_status().map(|()| state.catalog_index())
             }
-            Some(Scope::Node(_)) => index_for(Kind::Node)(state, rights),
-            None => index_for(Kind::Service)(state, rights),
+            Some(Scope::Node(_)) => index_for(Kind::Node)(state, permissions),
+            None => index_for(Kind::Service)(state, permissions),
         };
-        let (_, view, rights) =
+        let (_, view, permissions) =
             self.blocking_view(&request, query.blocking, Topic::Catalog, index_of).await?;
 
-        let (nodes, mut instances) = select(&view.state, &rights, query.scope.as_ref());
+        let (nodes, mut instances) = select(&view.state, &permissions, query.scope.as_ref());
         instances.retain(|instance| !query.only_passing || instance.health() == Health::Passing);
         listing::retain_tagged(&mut instances, &query.tags);
         if matches!(query.scope, Some(Scope::Service(_))) {
@@ -64,35 +64,35 @@ impl v1::catalog_server::Catalog for Daemon {
     ) -> Result<Response<v1::CatalogResponse>, Status> {
         let blocking = request.get_ref().blocking;
         let index_of = index_for(Kind::Node);
-        let (_, view, rights) =
+        let (_, view, permissions) =
             self.blocking_view(&request, blocking, Topic::Catalog, index_of).await?;
-        Ok(response(&view.state, view.state.catalog_nodes(&rights), Vec::new()))
+        Ok(response(&view.state, view.state.catalog_nodes(&permissions), Vec::new()))
     }
 }
 
 /// Returns a function that gives the catalog's index to callers who may see objects of this kind.
-fn index_for(kind: Kind) -> impl Fn(&State, &Rights) -> Result<u64, Status> {
-    move |state, rights| {
-        rights.require_some(Verb::See, kind).or_status().map(|()| state.catalog_index())
+fn index_for(kind: Kind) -> impl Fn(&State, &Permissions) -> Result<u64, Status> {
+    move |state, permissions| {
+        permissions.require_some(Verb::See, kind).or_status().map(|()| state.catalog_index())
     }
 }
 
 fn select(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     scope: Option<&Scope>,
 ) -> (Vec<CatalogNode>, Vec<Instance>) {
     match scope {
         Some(Scope::Service(name)) => (Vec::new(), state.instances(name)),
         Some(Scope::Node(name)) => {
             let node = name.parse().ok().map(CatalogNode::at).or_else(|| state.catalog_node(name));
-            let visible = state.visible_instances(rights);
+            let visible = state.visible_instances(permissions);
             let instances: Vec<_> =
                 visible.filter(|instance| Some(&instance.node) == node.as_ref()).collect();
             let node = node.filter(|node| node.id.is_some() || !instances.is_empty());
             (node.into_iter().collect(), instances)
         }
-        None => (state.catalog_nodes(rights), state.visible_instances(rights).collect()),
+        None => (state.catalog_nodes(permissions), state.visible_instances(permissions).collect()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The `CertAuthority` service, which manages the workload CA.
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_core::workload::{Ca, Phase};
@@ -85,8 +85,8 @@ impl Daemon {
         &self,
         request: &Request<T>,
     ) -> Result<Response<v1::CertAuthorityStatus>, Status> {
-        let (manager, view, rights) = self.view_for(request).await?;
-        Ok(Response::new(status(&view.state, &rights, manager.wall_time())))
+        let (manager, view, permissions) = self.view_for(request).await?;
+        Ok(Response::new(status(&view.state, &permissions, manager.wall_time())))
     }
 }
 
@@ -99,7 +99,7 @@ fn parse_key(pem: &[u8]) -> Result<KeyDocument, Status> {
     })
 }
 
-fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthorityStatus {
+fn status(state: &State, permissions: &Permissions, now: Timestamp) -> v1::CertAuthorityStatus {
     let Some(authority) = &state.workload().authority else {
         return v1::CertAuthorityStatus::default();
     };
@@ -126,7 +126,7 @@ fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthoritySt
 
     let blockers = state.rotation_blockers(now.secs());
     let visible =
-        blockers.iter().filter(|blocker| rights.may(Verb::See, Kind::Cert, &blocker.scope));
+        blockers.iter().filter(|blocker| permissions.may(Verb::See, Kind::Cert, &blocker.scope));
     v1::CertAuthorityStatus {
         cas: authority.cas.iter().map(to_message).collect(),
         phase: phase.into(),

@@ -23,8 +23,8 @@ impl NodeCerts for Daemon {
         &self,
         request: Request<v1::TimelineRequest>,
     ) -> Result<Response<v1::TimelineResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
-        timeline::page(&manager, &view.state, &rights, request.get_ref()).map(Response::new)
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        timeline::page(&manager, &view.state, &permissions, request.get_ref()).map(Response::new)
     }
 
     async fn log(

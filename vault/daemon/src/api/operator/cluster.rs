@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coffer_agent::volumes::Volumes;
-use coffer_core::access::{Kind, RequiredRight, Verb};
+use coffer_core::access::{Kind, RequiredPermission, Verb};
 use coffer_core::cluster::api_port::ApiChange;
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
@@ -284,15 +284,15 @@ impl Cluster for Daemon {
     ) -> Result<Response<JoinTokensResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
         let (manager, view) = self.view().await?;
-        let rights = manager.rights(&view.state, &context);
-        RequiredRight::to_add_workers()
+        let permissions = manager.permissions(&view.state, &context);
+        RequiredPermission::to_add_workers()
             .iter()
-            .try_for_each(|required| rights.require(required))
+            .try_for_each(|required| permissions.require(required))
             .or_status()?;
         let tokens = self.join_tokens().await?;
         // Restrict the manager token, because it lets any machine become a manager and obtain every
         // secret.
-        let is_visible = rights.may(Verb::Write, Kind::Cluster, "");
+        let is_visible = permissions.may(Verb::Write, Kind::Cluster, "");
         Ok(Response::new(JoinTokensResponse {
             worker: tokens.worker.to_string(),
             manager: if is_visible { tokens.manager.to_string() } else { String::new() },
@@ -470,8 +470,8 @@ pub(in crate::api) async fn would_change<T: Default>(
     root_action: Option<&str>,
 ) -> Result<Response<T>, Status> {
     manager.require_writable().await?;
-    let rights = manager.rights_now(context.actor.as_ref());
-    let is_root = rights.may(Verb::Write, Kind::Cluster, "");
+    let permissions = manager.permissions_now(context.actor.as_ref());
+    let is_root = permissions.may(Verb::Write, Kind::Cluster, "");
     match root_action.filter(|_| !is_root) {
         Some(action) => {
             Err(Status::permission_denied(format!("only root may {action}. Retry as root")))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
 use coffer_core::consul_kv::{KeyAction, KeyPrefix, VALUE_BYTES_MAX, key_of, parse_key};
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::name::{Folded, SEGMENT_BYTES_MAX};
@@ -28,11 +28,12 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
             return get_one(self, &request).await;
         }
         let path = KeyPrefix::parse(key).or_status()?.path();
-        let (manager, view, rights) = watch(self, &request, *blocking, Verb::Read, &path).await?;
-        let configs = view.state.list_keys(&rights, Verb::Read, &path, "").or_status()?;
+        let (manager, view, permissions) =
+            watch(self, &request, *blocking, Verb::Read, &path).await?;
+        let configs = view.state.list_keys(&permissions, Verb::Read, &path, "").or_status()?;
         let entries =
             configs.iter().map(|(_, config)| entry(&manager, config)).collect::<Result<_, _>>()?;
-        let index = view.state.prefix_index(&rights, &path);
+        let index = view.state.prefix_index(&permissions, &path);
         Ok(Response::new(v1::ConsulGetResponse { entries, index }))
     }
 
@@ -43,10 +44,11 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
             return Err(Status::invalid_argument(text));
         }
         let path = KeyPrefix::parse(prefix).or_status()?.path();
-        let (_, view, rights) = watch(self, &request, *blocking, Verb::See, &path).await?;
-        let configs = view.state.list_keys(&rights, Verb::See, &path, separator).or_status()?;
+        let (_, view, permissions) = watch(self, &request, *blocking, Verb::See, &path).await?;
+        let configs =
+            view.state.list_keys(&permissions, Verb::See, &path, separator).or_status()?;
         let keys = configs.into_iter().map(|(key, _)| key.to_owned()).collect();
-        let index = view.state.prefix_index(&rights, &path);
+        let index = view.state.prefix_index(&permissions, &path);
         Ok(Response::new(v1::ConsulListResponse { keys, index }))
     }
 
@@ -91,27 +93,28 @@ async fn get_one(
     request: &Request<v1::ConsulGetRequest>,
 ) -> Reply<v1::ConsulGetResponse> {
     let name = parse_key(&request.get_ref().key).or_status()?;
-    let required = RequiredRight::new(Verb::Read, Kind::Config, name.shared());
+    let required = RequiredPermission::new(Verb::Read, Kind::Config, name.shared());
     let path = name.folded();
     let audited = request_context(request, &[])?.audited;
 
-    let index_in = |state: &State, rights: &Rights| -> Result<u64, Status> {
+    let index_in = |state: &State, permissions: &Permissions| -> Result<u64, Status> {
         let config = state.configs().by_name(&path);
         // Record the config first, so that searching the audit log for its name also finds denied
         // reads.
         if let Some(audited) = &audited {
             *audited.objects.lock() = Vec::from_iter(config.map(|config| config.id));
         }
-        rights.require(&required).or_status()?;
+        permissions.require(&required).or_status()?;
         Ok(config
             .map_or_else(|| state.key_deletion_index().max(1), |config| config.meta.version_index))
     };
 
     let blocking = request.get_ref().blocking;
     let topic = Topic::Key(name.to_string());
-    let (manager, view, rights) = daemon.blocking_view(request, blocking, topic, index_in).await?;
+    let (manager, view, permissions) =
+        daemon.blocking_view(request, blocking, topic, index_in).await?;
 
-    let index = index_in(&view.state, &rights)?;
+    let index = index_in(&view.state, &permissions)?;
     let Some(config) = view.state.configs().by_name(&path) else {
         return Ok(Response::new(v1::ConsulGetResponse { entries: Vec::new(), index }));
     };
@@ -126,9 +129,12 @@ async fn watch<T: Sync>(
     blocking: Option<v1::Blocking>,
     verb: Verb,
     path: &Folded,
-) -> Result<(Arc<Manager>, View, Rights), Status> {
-    let index_in = |state: &State, rights: &Rights| {
-        rights.require_some_key(verb, path).or_status().map(|()| state.prefix_index(rights, path))
+) -> Result<(Arc<Manager>, View, Permissions), Status> {
+    let index_in = |state: &State, permissions: &Permissions| {
+        permissions
+            .require_some_key(verb, path)
+            .or_status()
+            .map(|()| state.prefix_index(permissions, path))
     };
     daemon.blocking_view(request, blocking, Topic::Prefix(path.to_string()), index_in).await
 }

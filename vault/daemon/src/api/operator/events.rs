@@ -66,8 +66,8 @@ impl EventsService for Daemon {
         });
 
         // Every role can see secrets, so a caller without that permission can see no events at all.
-        let stream = reader.while_allowed(ReceiverStream::new(receiver), |rights| {
-            rights.require_some(Verb::See, Kind::Secret)
+        let stream = reader.while_allowed(ReceiverStream::new(receiver), |permissions| {
+            permissions.require_some(Verb::See, Kind::Secret)
         });
         let mut response = Response::new(stream);
         response.metadata_mut().insert(FORGOTTEN_UNTIL, forgotten_until.nanos().into());
@@ -94,7 +94,7 @@ async fn send(
             // Wait for room in the queue before checking permissions, because they may change
             // during the wait.
             let Ok(permit) = watcher.reserve().await else { return };
-            if reader.rights().may_see_event(&event) {
+            if reader.permissions().may_see_event(&event) {
                 permit.send(Ok(message(event)));
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::exposure::{Case, CaseAction, Signature, Subject};
 use coffer_core::limits::PAGE_MAX;
 use coffer_core::node::Role;
@@ -51,8 +51,8 @@ type Reads = BTreeMap<String, BTreeSet<u32>>;
 struct Slot(String);
 
 impl Slot {
-    fn take(rights: &Rights) -> Result<Option<Self>, Status> {
-        let Some(caller) = rights.subjects().next() else { return Ok(None) };
+    fn take(permissions: &Permissions) -> Result<Option<Self>, Status> {
+        let Some(caller) = permissions.subjects().next() else { return Ok(None) };
         let mut callers = IN_PROGRESS.lock();
         if callers.iter().filter(|other| *other == caller).count() >= CALLER_REPORTS_MAX {
             return Err(Status::resource_exhausted(format!(
@@ -77,17 +77,17 @@ pub(super) async fn report(
     daemon: &Daemon,
     request: Request<v1::ExposureRequest>,
 ) -> Result<ResponseStream<v1::ExposureResponse>, Status> {
-    let (manager, view, rights) = daemon.view_for(&request).await?;
-    let slot = Slot::take(&rights)?;
+    let (manager, view, permissions) = daemon.view_for(&request).await?;
+    let slot = Slot::take(&permissions)?;
     let v1::ExposureRequest { subject, since, with_reads } = request.into_inner();
-    let report = find_report(&manager, &view, &rights, subject, since.map(timestamp)).await?;
+    let report = find_report(&manager, &view, &permissions, subject, since.map(timestamp)).await?;
     let state = &view.state;
-    let mut notes = caveats(state, &rights, &report);
+    let mut notes = caveats(state, &permissions, &report);
     let mut reads = Reads::new();
     if with_reads && report.subject.identity().is_some() {
         let files = Files { audit: manager.audit().clone(), opens: daemon.access_log_dir()? };
         let who = state.names_of(&report.subject).iter().map(ToString::to_string).collect();
-        let search = find_reads(files, &report, who, rights.is_root(), &mut reads);
+        let search = find_reads(files, &report, who, permissions.is_root(), &mut reads);
         if !matches!(timeout(AUDIT_SEARCH_MAX, search).await, Ok(Ok(()))) {
             notes.push("Only part of the audit log was searched for reads.".to_owned());
         }
@@ -99,11 +99,11 @@ pub(super) async fn report(
         subject: report
             .case
             .as_ref()
-            .map_or(report.title.as_str(), |case| rights.case_title(case))
+            .map_or(report.title.as_str(), |case| permissions.case_title(case))
             .to_owned(),
         since: nanos(report.since),
         cut: cuts.join(", and "),
-        case: report.case.as_ref().map(|case| encode_case(&rights, case)),
+        case: report.case.as_ref().map(|case| encode_case(&permissions, case)),
         notes,
         items: Vec::new(),
         cluster_id: manager.membership().cluster.to_string(),
@@ -116,8 +116,8 @@ pub(super) async fn report(
     };
     let items = view.run_blocking(move |state| {
         let visible =
-            report.entries.iter().filter(|entry| rights.may_see_item(&report.subject, &entry.item));
-        visible.map(|entry| encode_entry(state, &rights, entry, &reads)).collect::<Vec<_>>()
+            report.entries.iter().filter(|entry| permissions.may_see_item(&report.subject, &entry.item));
+        visible.map(|entry| encode_entry(state, &permissions, entry, &reads)).collect::<Vec<_>>()
     });
     let mut items = items.await.into_iter();
     let pages = std::iter::from_fn(move || {
@@ -132,12 +132,12 @@ pub(super) async fn list_cases(
     daemon: &Daemon,
     request: Request<v1::ListAccessRequest>,
 ) -> Result<v1::ListCasesResponse, Status> {
-    let (_, view, rights) = daemon.view_for(&request).await?;
+    let (_, view, permissions) = daemon.view_for(&request).await?;
     let after = request.get_ref().after.parse().unwrap_or(0);
     let cases = view.state.exposure().cases.values();
     let mut page = convert::Page::new(PAGE_MAX);
-    for case in cases.filter(|case| case.number > after && rights.may_see_case(case)) {
-        if !page.push(&case.number.to_string(), encode_case(&rights, case)) {
+    for case in cases.filter(|case| case.number > after && permissions.may_see_case(case)) {
+        if !page.push(&case.number.to_string(), encode_case(&permissions, case)) {
             break;
         }
     }
@@ -150,8 +150,8 @@ pub(super) async fn change_case(
     request: Request<v1::ChangeCaseRequest>,
 ) -> Result<v1::ChangeCaseResponse, Status> {
     let context = request_context(&request, &[])?;
-    let (manager, view, rights) = daemon.view_for(&request).await?;
-    let _slot = Slot::take(&rights)?;
+    let (manager, view, permissions) = daemon.view_for(&request).await?;
+    let _slot = Slot::take(&permissions)?;
     let request = request.into_inner();
     validate_change(&request)?;
     let change = request.change();
@@ -166,7 +166,7 @@ pub(super) async fn change_case(
             return Ok(response);
         }
         Change::Open => {
-            let subject = rights.find_subject(&view.state, &subject).or_status()?;
+            let subject = permissions.find_subject(&view.state, &subject).or_status()?;
             // Opening a case again keeps its start, unless the caller names an earlier one.
             let mut cases = view.state.exposure().open_cases();
             let existing = cases.find(|case| case.subject == subject).map(|case| case.since);
@@ -182,7 +182,7 @@ pub(super) async fn change_case(
                 rotated.map_err(|error| admit_status(&error))?;
             }
 
-            manager.advance_case(&subject, Duplicates::for_caller(&rights)).await?;
+            manager.advance_case(&subject, Duplicates::for_caller(&permissions)).await?;
             let state = manager.read().await?.state;
             response.case = state.exposure().case_of(&subject).map_or(0, |case| case.number);
             return Ok(response);
@@ -196,7 +196,7 @@ pub(super) async fn change_case(
         Change::Force => Some(Decision::Force),
     };
 
-    let report = find_report(&manager, &view, &rights, subject, None).await?;
+    let report = find_report(&manager, &view, &permissions, subject, None).await?;
     let missing =
         || Status::not_found("this subject has no case. See 'coffer exposure ls', or open one");
     response.case = report.case.as_ref().ok_or_else(missing)?.number;
@@ -206,7 +206,7 @@ pub(super) async fn change_case(
     };
 
     let Decided { mut changed, mut problems } = if dry_run {
-        decision.preview(&view.state, &rights, &report, &items)?
+        decision.preview(&view.state, &permissions, &report, &items)?
     } else {
         manager.decide_items(&context, &view.state, &report, decision, &items, &note).await?
     };
@@ -246,7 +246,7 @@ fn validate_change(request: &v1::ChangeCaseRequest) -> Result<(), Status> {
 async fn find_report(
     manager: &Manager,
     view: &View,
-    rights: &Rights,
+    permissions: &Permissions,
     subject: String,
     since: Option<Timestamp>,
 ) -> Result<Report, Status> {
@@ -255,12 +255,12 @@ async fn find_report(
         return Err(invalid("--since is in the future"));
     }
     let turn =
-        if rights.may(Verb::Write, Kind::Access, "*") { None } else { TURN.acquire().await.ok() };
-    let rights = rights.clone();
+        if permissions.may(Verb::Write, Kind::Access, "*") { None } else { TURN.acquire().await.ok() };
+    let permissions = permissions.clone();
     let report = view.run_blocking(move |state| {
         let _turn = turn;
-        let mut report = rights.find_report(state, &subject, since, now).or_status()?;
-        report.case.take_if(|case| !rights.may_see_case(case));
+        let mut report = permissions.find_report(state, &subject, since, now).or_status()?;
+        report.case.take_if(|case| !permissions.may_see_case(case));
         Ok(report)
     });
     report.await
@@ -305,12 +305,12 @@ async fn find_reads(
 }
 
 /// Returns what a reader must know before relying on a report.
-fn caveats(state: &State, rights: &Rights, report: &Report) -> Vec<String> {
+fn caveats(state: &State, permissions: &Permissions, report: &Report) -> Vec<String> {
     let mut notes = Vec::new();
-    if !rights.may(Verb::See, report.subject.guard(), "*") {
+    if !permissions.may(Verb::See, report.subject.guard(), "*") {
         notes.push("You see only the items within your own names. There may be others.".to_owned());
     }
-    if !rights.may(Verb::Read, Kind::Secret, "*") {
+    if !permissions.may(Verb::Read, Kind::Secret, "*") {
         notes.push("Secrets that were given the same value by hand are left out: finding those needs 'read' on '*'.".to_owned());
     } else if report.case.as_ref().is_some_and(|case| case.is_by_tenant) {
         notes.push("This case tracks the same value in other secrets only once an admin over '*' opens it again.".to_owned());
@@ -325,18 +325,18 @@ fn caveats(state: &State, rights: &Rights, report: &Report) -> Vec<String> {
     notes
 }
 
-fn encode_case(rights: &Rights, case: &Case) -> v1::ExposureCase {
-    let visible = || case.items.values().filter(|item| rights.may_see_item(&case.subject, item));
+fn encode_case(permissions: &Permissions, case: &Case) -> v1::ExposureCase {
+    let visible = || case.items.values().filter(|item| permissions.may_see_item(&case.subject, item));
     let mut opened = encode_signature(&case.opened);
     // The reason may be about other teams.
-    if !rights.may(Verb::See, case.subject.guard(), "*")
-        && rights.subjects().next() != Some(&opened.by)
+    if !permissions.may(Verb::See, case.subject.guard(), "*")
+        && permissions.subjects().next() != Some(&opened.by)
     {
         opened.note.clear();
     }
     v1::ExposureCase {
         number: case.number,
-        subject: rights.case_title(case).to_owned(),
+        subject: permissions.case_title(case).to_owned(),
         opened: Some(opened),
         closed_at: case.closed_at.map(nanos),
         items: count(visible().count()),
@@ -344,7 +344,7 @@ fn encode_case(rights: &Rights, case: &Case) -> v1::ExposureCase {
     }
 }
 
-fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) -> v1::ExposureItem {
+fn encode_entry(state: &State, permissions: &Permissions, entry: &Entry, reads: &Reads) -> v1::ExposureItem {
     let item = &entry.item;
     let id = item.secret();
     let read = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
@@ -361,7 +361,7 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
     let holders = holders.into_iter().take(HOLDERS_NAMED_MAX).map(|(service, holder)| {
         let node = state.node_name(holder.node);
         let name = if holder.kind == HolderKind::Volume { service } else { &holder.name };
-        if rights.may(Verb::See, Kind::Service, service) {
+        if permissions.may(Verb::See, Kind::Service, service) {
             format!("{} {name} on {node}", holder.kind)
         } else {
             "(hidden from you)".to_owned()
@@ -377,7 +377,7 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
         name: item.name().to_owned(),
         kind: item.kind.to_wire(),
         state: item.state.to_wire(),
-        reason: rights.reason_text(&item.reason).to_owned(),
+        reason: permissions.reason_text(&item.reason).to_owned(),
         versions: item.versions.clone(),
         read_versions: read.copied().filter(|number| item.versions.contains(number)).collect(),
         holders: holders.collect(),
@@ -388,7 +388,7 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
         is_waiting: blocker.is_some(),
         round_problem: blocker
             .or(failure)
-            .map_or_default(|cause| rights.visible_reason(&cause).to_owned()),
+            .map_or_default(|cause| permissions.visible_reason(&cause).to_owned()),
     }
 }
 

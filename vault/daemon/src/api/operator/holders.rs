@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::HOLDERS_SHOWN_MAX;
 use coffer_core::secret::canary::CanaryResult;
@@ -31,7 +31,7 @@ pub(super) const HELD_SHOWN_MAX: usize = 20_000;
 /// must be complete, because operators disable an old password once it has no holders left.
 pub(super) fn add_holder_details(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     object: &Secret,
     value: &mut v1::Secret,
 ) {
@@ -57,7 +57,7 @@ pub(super) fn add_holder_details(
                 .collect(),
         })
     });
-    let counts = merge_holders(rights, counts);
+    let counts = merge_holders(permissions, counts);
 
     for (_, holder) in holders().filter(|(_, holder)| holder.is_counted()) {
         let is_exempt = matches!(holder.cause, Some(Cause::Exempt(_)));
@@ -75,26 +75,26 @@ pub(super) fn add_holder_details(
         Reverse((holder.has_failed(), holder.is_pending(), holder.state))
     });
     let describe = |(service, holder): (&String, _)| {
-        lagging_holder(state, holder, rights.may(Verb::See, Kind::Service, service))
+        lagging_holder(state, holder, permissions.may(Verb::See, Kind::Service, service))
     };
     value.lagging = lagging.into_iter().take(HOLDERS_SHOWN_MAX).map(describe).collect();
 
     if let Some((rotation, cause)) = value.rotation.as_mut().zip(state.round_waits_for(object)) {
-        rights.visible_reason(&cause).clone_into(&mut rotation.waits_for);
+        permissions.visible_reason(&cause).clone_into(&mut rotation.waits_for);
     }
 
     let verdict = state.verdict(object, &groups);
-    value.verdict = Some(describe_verdict(state, rights, &verdict));
+    value.verdict = Some(describe_verdict(state, permissions, &verdict));
     value.blind_spots = verdict.blind_spots;
 
     if counts.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }
     value.holders = counts.take(HOLDERS_SHOWN_MAX).collect();
-    value.canary = canary(state, rights, object);
+    value.canary = canary(state, permissions, object);
 }
 
-fn describe_verdict(state: &State, rights: &Rights, verdict: &Verdict) -> v1::Verdict {
+fn describe_verdict(state: &State, permissions: &Permissions, verdict: &Verdict) -> v1::Verdict {
     let change_state = match verdict.state {
         ChangeState::Done => v1::ChangeState::Done,
         ChangeState::Stale => v1::ChangeState::Stale,
@@ -106,7 +106,7 @@ fn describe_verdict(state: &State, rights: &Rights, verdict: &Verdict) -> v1::Ve
 
     let mut rollbacks = Vec::new();
     for (id, version) in &verdict.rollbacks {
-        if let Some((class, name)) = visible_name(state, rights, *id) {
+        if let Some((class, name)) = visible_name(state, permissions, *id) {
             let name = name.to_owned();
             rollbacks.push(v1::SuggestedRollback {
                 class: class.to_wire(),
@@ -121,20 +121,24 @@ fn describe_verdict(state: &State, rights: &Rights, verdict: &Verdict) -> v1::Ve
     v1::Verdict {
         state: change_state.into(),
         holder: verdict.holder.as_ref().map(|(service, holder)| {
-            lagging_holder(state, holder, rights.may(Verb::See, Kind::Service, service))
+            lagging_holder(state, holder, permissions.may(Verb::See, Kind::Service, service))
         }),
         rollbacks,
         paused_volume: paused_volume
-            .filter(|name| rights.may(Verb::See, Kind::Service, name))
+            .filter(|name| permissions.may(Verb::See, Kind::Service, name))
             .unwrap_or_default(),
     }
 }
 
 /// Returns the class and name of a secret or config, if the caller may see it.
-fn visible_name<'a>(state: &'a State, rights: &Rights, id: ObjectId) -> Option<(Class, &'a str)> {
+fn visible_name<'a>(
+    state: &'a State,
+    permissions: &Permissions,
+    id: ObjectId,
+) -> Option<(Class, &'a str)> {
     [Class::Secret, Class::Config].into_iter().find_map(|class| {
         let name = state.of_class(class).get(id)?.name.as_str();
-        rights.may(Verb::See, class, name).then_some((class, name))
+        permissions.may(Verb::See, class, name).then_some((class, name))
     })
 }
 
@@ -154,7 +158,7 @@ fn lagging_holder(state: &State, holder: &Holder, is_visible: bool) -> v1::Laggi
     }
 }
 
-fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary> {
+fn canary(state: &State, permissions: &Permissions, object: &Secret) -> Option<v1::Canary> {
     if let Some(version) = object.canary_version() {
         let state = v1::CanaryState::Running.into();
         return Some(v1::Canary { version, state, ..v1::Canary::default() });
@@ -166,7 +170,7 @@ fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary>
         // or a health check's output.
         CanaryResult::Failed(failure)
             if failure.service.is_empty()
-                || rights.may(Verb::Read, Kind::Service, &failure.service) =>
+                || permissions.may(Verb::Read, Kind::Service, &failure.service) =>
         {
             failure.reason.clone()
         }
@@ -183,12 +187,13 @@ fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary>
 /// Lists held versions, omitting the names of objects that the caller may not see.
 pub(super) fn held_versions(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     held: &[HeldVersion],
 ) -> Vec<v1::HeldVersion> {
     let describe = |held: &HeldVersion| {
         let id = held.object.to_string();
-        let name = visible_name(state, rights, held.object).map_or("", |(_, name)| name).to_owned();
+        let name =
+            visible_name(state, permissions, held.object).map_or("", |(_, name)| name).to_owned();
         v1::HeldVersion { id, name, version: held.version }
     };
     HeldVersion::distinct(held).map(describe).collect()
@@ -197,7 +202,7 @@ pub(super) fn held_versions(
 /// Adds the containers and units to a volume's description.
 pub(super) fn add_volume_holders(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     service: &Service,
     status: &mut v1::Volume,
 ) {
@@ -205,7 +210,7 @@ pub(super) fn add_volume_holders(
     status.restart_failure = state.restart_failure(name).unwrap_or_default();
     let assessed = state.volume_holders(service, state.clock().secs());
     let verdict = state.volume_verdict(service, &assessed);
-    status.verdict = Some(describe_verdict(state, rights, &verdict));
+    status.verdict = Some(describe_verdict(state, permissions, &verdict));
     status.blind_spots = verdict.blind_spots;
 
     let has_certificates =
@@ -248,7 +253,7 @@ pub(super) fn add_volume_holders(
         };
         let outdated = held.iter().filter(is_outdated).count()
             + usize::from(certificates == HeldCertificates::Outdated);
-        for problem in variable_problems(reported, rights.may_see_contents(service)) {
+        for problem in variable_problems(reported, permissions.may_see_contents(service)) {
             let host = state.node_name(node);
             status.warnings.push(format!("container {} on {host} {problem}", reported.name));
         }
@@ -260,7 +265,7 @@ pub(super) fn add_volume_holders(
             node_hostname: state.node_name(node),
             kind: reported.kind.to_wire(),
             name: reported.name.clone(),
-            held: held_versions(state, rights, &held),
+            held: held_versions(state, permissions, &held),
             certificates: certificates.into(),
             on_rotation: reported.on_rotation.to_wire(),
         });

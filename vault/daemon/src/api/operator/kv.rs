@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coffer_core::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RefusalKind, RequiredPermission, Verb};
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::kv::{self, Folder, KEYS_MAX, Key, KvAction, Mark, Origin, RulesChange};
 use coffer_core::labels::Labels;
@@ -31,7 +31,7 @@ impl v1::kv_server::Kv for Daemon {
     async fn get(&self, request: Request<v1::KvGetRequest>) -> Reply<v1::KvValue> {
         let context = request_context(&request, &[])?;
         let name = kv::parse_path(&request.get_ref().path).map_err(kv::as_missing).or_status()?;
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let state = &view.state;
         // Record the secret first, so that the audit finds a denied read by its name.
         if let Some(audited) = &context.audited
@@ -41,7 +41,7 @@ impl v1::kv_server::Kv for Daemon {
         }
 
         let number = request.get_ref().version;
-        let mut result = read(&manager, &context, state, &rights, &name, number).await;
+        let mut result = read(&manager, &context, state, &permissions, &name, number).await;
         // A version may be deleted or pruned before its read is logged. The secret itself may still
         // exist, so look again instead of reporting that nothing is there.
         for attempt in 1.. {
@@ -54,7 +54,7 @@ impl v1::kv_server::Kv for Daemon {
                 return Err(refusal_status(&Refusal::NumberTaken));
             }
             let state = Box::pin(manager.read()).await?.state;
-            result = Box::pin(read(&manager, &context, &state, &rights, &name, number)).await;
+            result = Box::pin(read(&manager, &context, &state, &permissions, &name, number)).await;
         }
         Ok(Response::new(result?))
     }
@@ -125,8 +125,8 @@ impl v1::kv_server::Kv for Daemon {
 
     async fn inspect(&self, request: Request<v1::KvPath>) -> Reply<v1::KvMetadata> {
         let name = kv::parse_path(&request.get_ref().path).map_err(kv::as_missing).or_status()?;
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let secret = find(&view.state, &rights, Verb::See, &name).or_status()?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let secret = find(&view.state, &permissions, Verb::See, &name).or_status()?;
         let statuses = view.state.version_statuses(secret);
         let now = manager.now().max(view.state.clock());
         let metadata = v1::KvMetadata {
@@ -185,13 +185,13 @@ impl v1::kv_server::Kv for Daemon {
     async fn list(&self, request: Request<v1::KvListRequest>) -> Reply<v1::KvListResponse> {
         let v1::KvListRequest { folder, after, limit } = request.get_ref();
         let folder = Folder::parse(folder).map_err(kv::as_missing).or_status()?;
-        let (_, view, rights) = self.view_for(&request).await?;
-        rights.require_within(&folder).or_status()?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        permissions.require_within(&folder).or_status()?;
         let limit = usize::try_from(*limit).ok().filter(|limit| (1..KEYS_MAX).contains(limit));
         let limit = limit.unwrap_or(KEYS_MAX);
         // No key is this long, so the rest of the cursor makes no difference.
         let (after, _) = after.split_at(after.floor_char_boundary(PATH_BYTES_MAX));
-        let mut keys = view.state.keys(&rights, &folder, after, limit + 1);
+        let mut keys = view.state.keys(&permissions, &folder, after, limit + 1);
         let has_more = keys.len() > limit;
         keys.truncate(limit);
         Ok(Response::new(v1::KvListResponse { keys, has_more }))
@@ -216,11 +216,11 @@ async fn read(
     manager: &Manager,
     context: &RequestContext,
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     name: &SecretName,
     number: u32,
 ) -> Result<v1::KvValue, CallError> {
-    let secret = find(state, rights, Verb::Read, name)?;
+    let secret = find(state, permissions, Verb::Read, name)?;
     let number = if number == 0 { secret.current() } else { number };
     let mut response =
         describe(manager, state, secret, number).ok_or_else(|| not_found_error(name))?;
@@ -228,7 +228,7 @@ async fn read(
     let is_readable = response.version.is_some_and(|version| version.is_readable);
     if let Some(version) = secret.version(number).filter(|_| is_readable) {
         let value = match manager.read_version(context.clone(), state, secret, number).await {
-            // The caller has since lost its right, which must not be reported as "not found".
+            // The caller has since lost its permission, which must not be reported as "not found".
             Err(CallError::Refused(Refusal::Access(refusal)))
                 if refusal.kind == RefusalKind::NotFound =>
             {
@@ -241,14 +241,14 @@ async fn read(
     Ok(response)
 }
 
-/// Checks the caller's right on a name, and then looks up the secret.
+/// Checks the caller's permission on a name, and then looks up the secret.
 fn find<'a>(
     state: &'a State,
-    rights: &Rights,
+    permissions: &Permissions,
     verb: Verb,
     name: &SecretName,
 ) -> Result<&'a Secret, Refusal> {
-    rights.require(&RequiredRight::new(verb, Kind::Secret, name.shared()))?;
+    permissions.require(&RequiredPermission::new(verb, Kind::Secret, name.shared()))?;
     state.secrets().by_name(&name.folded()).map(AsRef::as_ref).ok_or_else(|| not_found_error(name))
 }
 

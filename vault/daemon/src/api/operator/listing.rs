@@ -1,6 +1,6 @@
 //! Lists secrets and configs, either by filters or one folder at a time.
 
-use coffer_core::access::Rights;
+use coffer_core::access::Permissions;
 use coffer_core::name::{Folded, PATH_BYTES_MAX};
 use coffer_core::secret::{Class, Secret};
 use coffer_core::state::State;
@@ -46,11 +46,11 @@ pub(super) async fn list(
     let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
     let folder = parse_folder(&request)?;
 
-    let (manager, view, rights) = view_future.await?;
+    let (manager, view, permissions) = view_future.await?;
     let listing = Listing {
         manager: &manager,
         state: &view.state,
-        rights: &rights,
+        permissions: &permissions,
         class,
         request: &request,
     };
@@ -82,7 +82,7 @@ fn parse_folder(request: &v1::ListSecretsRequest) -> Result<Option<&str>, Status
 struct Listing<'a> {
     manager: &'a Manager,
     state: &'a State,
-    rights: &'a Rights,
+    permissions: &'a Permissions,
     class: Class,
     request: &'a v1::ListSecretsRequest,
 }
@@ -96,7 +96,8 @@ impl Listing<'_> {
         let mut page = Page::new(limit);
         let mut scan = Scan::default();
         let now = self.manager.now();
-        let list_under = |prefix| self.rights.list_under(self.class, table, prefix, after.as_ref());
+        let list_under =
+            |prefix| self.permissions.list_under(self.class, table, prefix, after.as_ref());
         let mut ranges: Vec<_> = ranges.iter().map(list_under).collect();
         while let Some(object) = ranges.iter_mut().find_map(Iterator::next) {
             scan.visit(object).await;
@@ -116,7 +117,7 @@ impl Listing<'_> {
         let (_, limit) = convert::page(self.request.limit, "");
         let mut page = Page::new(limit);
         let mut folders = Vec::new();
-        for key in self.state.entries(self.rights, self.class, folder, after, limit + 1) {
+        for key in self.state.entries(self.permissions, self.class, folder, after, limit + 1) {
             let name = format!("{folder}{key}");
             let object = self.state.of_class(self.class).by_name(&Folded::of(&name));
             // A Consul key may have the name of a folder.
@@ -140,7 +141,7 @@ impl Listing<'_> {
         cursor: &str,
         object: &Secret,
     ) -> Result<bool, Status> {
-        let mut value = convert::value(self.state, self.rights, self.class, object);
+        let mut value = convert::value(self.state, self.permissions, self.class, object);
         let current = object.current_version();
         let now = self.manager.now();
         value.is_unreadable =
@@ -151,7 +152,7 @@ impl Listing<'_> {
         if self.request.is_brief {
             value.holders = Vec::new();
         } else if self.class == Class::Config {
-            value.data = convert::data(self.manager, self.rights, object)?;
+            value.data = convert::data(self.manager, self.permissions, object)?;
             // Let other tasks run between values.
             yield_now().await;
         }

@@ -152,13 +152,15 @@ pub(super) async fn log_in(
     };
 
     let view = manager.read_as(Freshness::AtLeast(index)).await?;
-    let rights = view.state.policy().rights_of_key(&key, manager.now());
-    rights.require_login().or_status()?;
+    let permissions = view.state.policy().permissions_of_key(&key, manager.now());
+    permissions.require_login().or_status()?;
 
     let port = manager.metrics().clients.port();
     Ok(v1::LoginResponse {
-        identity: rights.identity().map_or_else(String::new, |identity| identity.name.to_string()),
-        session_until: rights.session().map_or(0, |session| nanos(session.until)),
+        identity: permissions
+            .identity()
+            .map_or_else(String::new, |identity| identity.name.to_string()),
+        session_until: permissions.session().map_or(0, |session| nanos(session.until)),
         docker_ca: client_ca(manager, &view.state),
         other_addrs: port.map_or_else(Vec::new, |port| {
             other_manager_addrs(&view.state, manager, port.addr.port())

@@ -4,7 +4,7 @@ mod overview;
 
 use std::time::Duration;
 
-use coffer_core::access::Rights;
+use coffer_core::access::Permissions;
 use coffer_manager::Manager;
 use coffer_proto::v1;
 use coffer_proto::v1::monitor_server::Monitor;
@@ -63,11 +63,11 @@ fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
         sleep(pause).await;
         let has_majority = has_majority(&reader.manager).await;
 
-        let rights = reader.rights();
-        rights.require_login().or_status()?;
+        let permissions = reader.permissions();
+        permissions.require_login().or_status()?;
         let events = reader.manager.consensus().events();
         let heartbeat = if has_majority {
-            changes.advance(events, &rights)
+            changes.advance(events, &permissions)
         } else {
             v1::MonitorHeartbeat::default()
         };
@@ -88,10 +88,10 @@ struct ChangeTracker {
 }
 
 impl ChangeTracker {
-    fn advance(&mut self, events: &Events, rights: &Rights) -> v1::MonitorHeartbeat {
+    fn advance(&mut self, events: &Events, permissions: &Permissions) -> v1::MonitorHeartbeat {
         match events.since(self.cursor, EVENTS_MAX) {
             Ok((batch, cursor)) if batch.len() < EVENTS_MAX => {
-                let visible = batch.iter().filter(|event| rights.may_see_event(event));
+                let visible = batch.iter().filter(|event| permissions.may_see_event(event));
                 self.heartbeat
                     .changed
                     .extend(visible.map(|event| (event.kind.to_string(), event.index)));
@@ -102,9 +102,11 @@ impl ChangeTracker {
                 self.cursor = EventCursor::after(self.heartbeat.complete_after);
             }
         }
-        let default_name = if rights.is_root() { "root" } else { "" };
-        let identity =
-            rights.identity().map_or(default_name, |identity| identity.name.as_str()).to_owned();
+        let default_name = if permissions.is_root() { "root" } else { "" };
+        let identity = permissions
+            .identity()
+            .map_or(default_name, |identity| identity.name.as_str())
+            .to_owned();
         v1::MonitorHeartbeat { identity, ..self.heartbeat.clone() }
     }
 }

@@ -16,8 +16,8 @@ impl v1::mounts_server::Mounts for Daemon {
         &self,
         request: Request<v1::ListMountsRequest>,
     ) -> Result<Response<v1::ListMountsResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let names = view.state.visible_mounts(&rights).or_status()?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        let names = view.state.visible_mounts(&permissions).or_status()?;
         let mounts = names.iter().map(|name| mount(&view.state, name)).collect();
         Ok(Response::new(v1::ListMountsResponse { mounts }))
     }
@@ -27,8 +27,8 @@ impl v1::mounts_server::Mounts for Daemon {
         request: Request<v1::MountRequest>,
     ) -> Result<Response<v1::KvMount>, Status> {
         let name = MountName::parse(&request.get_ref().name).or_status()?;
-        let (_, view, rights) = self.view_for(&request).await?;
-        rights.require_within(&name.folder()).or_status()?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        permissions.require_within(&name.folder()).or_status()?;
         Ok(Response::new(mount(&view.state, &name)))
     }
 

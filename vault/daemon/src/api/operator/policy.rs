@@ -5,7 +5,7 @@ use coffer_core::access::{Names, PolicyChange, PolicyFile};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::SUBJECT_BINDINGS_MAX;
 use coffer_core::state::command::Action;
-use coffer_core::state::{Effect, FactChange, Plan, RightChange, Sample, State};
+use coffer_core::state::{Effect, FactChange, PermissionChange, Plan, Sample, State};
 use coffer_manager::{Manager, RequestContext};
 use coffer_os::entropy;
 use coffer_proto::v1;
@@ -24,7 +24,7 @@ impl Policy for Daemon {
         &self,
         request: Request<v1::ExportPolicyRequest>,
     ) -> Result<Response<v1::ExportPolicyResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::ExportPolicyRequest { scope, after } = request.into_inner();
         if scope.len() > SUBJECT_BINDINGS_MAX {
             return Err(invalid(format_args!(
@@ -33,7 +33,8 @@ impl Policy for Daemon {
         }
 
         let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
-        let exported = view.state.export_policy(&rights, scope.map_err(invalid)?, manager.now());
+        let exported =
+            view.state.export_policy(&permissions, scope.map_err(invalid)?, manager.now());
         let (scope, lines) = exported.or_status()?;
 
         let mut page = convert::Page::new(usize::MAX);
@@ -130,7 +131,7 @@ fn plan(
 }
 
 pub(super) fn encode_effect(effect: Effect) -> v1::Effect {
-    let RightChange { is_gain, names, kind, verbs, except, from, until } = effect.change;
+    let PermissionChange { is_gain, names, kind, verbs, except, from, until } = effect.change;
     let sample_to = |Sample { first, count, is_truncated }| v1::Sample {
         first,
         count: u64::try_from(count).unwrap_or(u64::MAX),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
 use coffer_core::catalog::instance_spec::InstanceError;
 use coffer_core::catalog::registration::{Owner, Registration, RegistrationAction};
 use coffer_core::catalog::worker_address;
@@ -24,12 +24,13 @@ impl Registrations for Daemon {
         request: Request<spec::InstanceSpec>,
     ) -> Result<Response<v1::RegistrationResponse>, Status> {
         let context = request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let (owner, agent) = caller(&context, &rights)?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&context, &permissions)?;
 
         let spec = instance::from_message(request.into_inner()).map_err(invalid)?;
-        let required = RequiredRight::new(Verb::Register, Kind::Service, spec.service.as_str());
-        rights.require(&required).or_status()?;
+        let required =
+            RequiredPermission::new(Verb::Register, Kind::Service, spec.service.as_str());
+        permissions.require(&required).or_status()?;
 
         if worker_address(spec.address.unwrap_or(agent), Some(agent)).is_none() {
             return Err(Status::invalid_argument(
@@ -57,14 +58,14 @@ impl Registrations for Daemon {
         request: Request<v1::DeregisterRequest>,
     ) -> Result<Response<v1::RegistrationResponse>, Status> {
         let context = request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let (owner, agent) = caller(&context, &rights)?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&context, &permissions)?;
         let v1::DeregisterRequest { id, node } = request.into_inner();
         let node = node.as_deref().map(str::parse::<IpAddr>).transpose().map_err(invalid)?;
 
         let is_selected = |registration: &Registration| match node {
             Some(node) => {
-                registration.agent == node && is_allowed(&rights, Verb::Remove, registration)
+                registration.agent == node && is_allowed(&permissions, Verb::Remove, registration)
             }
             None => registration.agent == agent && registration.owner == owner,
         };
@@ -93,14 +94,14 @@ impl Registrations for Daemon {
         &self,
         request: Request<v1::UpdateCheckRequest>,
     ) -> Result<Response<v1::RegistrationResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&request_context(&request, &[])?, &permissions)?;
         let v1::UpdateCheckRequest { id, status } = request.into_inner();
         let status = instance::parse_status(&status).map_err(invalid)?;
         let registration =
             view.state.registrations().of_agent(owner.id, agent).find(|registration| {
                 registration.spec.check(&id).is_some_and(|check| check.probe.is_none())
-                    && is_allowed(&rights, Verb::Register, registration)
+                    && is_allowed(&permissions, Verb::Register, registration)
             });
         let serial = registration.map(|registration| registration.serial).ok_or_else(|| {
             Status::not_found(format!(
@@ -117,11 +118,11 @@ impl Registrations for Daemon {
         &self,
         request: Request<v1::ListRegistrationsRequest>,
     ) -> Result<Response<v1::ListRegistrationsResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&request_context(&request, &[])?, &permissions)?;
         let registrations = view.state.registrations().of_agent(owner.id, agent);
         let visible =
-            registrations.filter(|registration| is_allowed(&rights, Verb::See, registration));
+            registrations.filter(|registration| is_allowed(&permissions, Verb::See, registration));
         let instances =
             visible.map(|registration| instance::to_message(&registration.spec)).collect();
         Ok(Response::new(v1::ListRegistrationsResponse { node: agent.to_string(), instances }))
@@ -129,17 +130,18 @@ impl Registrations for Daemon {
 }
 
 /// Returns the caller's identity, and the source address of its connection.
-fn caller(context: &RequestContext, rights: &Rights) -> Result<(Owner, IpAddr), Status> {
-    let owner =
-        rights.identity().map(|identity| Owner { id: identity.id, name: identity.name.clone() });
+fn caller(context: &RequestContext, permissions: &Permissions) -> Result<(Owner, IpAddr), Status> {
+    let owner = permissions
+        .identity()
+        .map(|identity| Owner { id: identity.id, name: identity.name.clone() });
     let address = context.actor.as_ref().and_then(|actor| Some(actor.address?.to_canonical()));
     owner.zip(address).ok_or_else(|| {
         Status::failed_precondition("instances belong to an identity and an address: use a token")
     })
 }
 
-fn is_allowed(rights: &Rights, verb: Verb, instance: &Registration) -> bool {
-    rights.may(verb, Kind::Service, instance.spec.service.as_str())
+fn is_allowed(permissions: &Permissions, verb: Verb, instance: &Registration) -> bool {
+    permissions.may(verb, Kind::Service, instance.spec.service.as_str())
 }
 
 fn invalid(error: impl std::error::Error) -> Status {

@@ -1,7 +1,7 @@
 //! The `Requests` service, for requesting roles and approving or denying those requests.
 
 use coffer_core::access::{
-    AccessRequest, Decision, Names, PolicyChange, RequestChange, RequestedGrant, Rights, Role,
+    AccessRequest, Decision, Names, Permissions, PolicyChange, RequestChange, RequestedGrant, Role,
     Verdict,
 };
 use coffer_core::audit::attribution::Note;
@@ -36,8 +36,8 @@ impl Requests for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CreateAccessRequest { role, names, duration_secs, reason } = request.into_inner();
 
-        let rights = manager.rights(&view.state, &context);
-        let identity = rights.identity().ok_or_else(|| {
+        let permissions = manager.permissions(&view.state, &context);
+        let identity = permissions.identity().ok_or_else(|| {
             Status::failed_precondition(
                 "only an identity can request a role, and this caller has none. See: coffer whoami",
             )
@@ -63,16 +63,16 @@ impl Requests for Daemon {
         &self,
         request: Request<v1::ListAccessRequest>,
     ) -> Result<Response<v1::ListRequestsResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
         let after = after.map(|id| ObjectId::parse(id.as_str())).transpose().map_err(invalid)?;
         let state = &view.state;
         let now = manager.now();
         let mut page = convert::Page::new(limit);
-        for access_request in state.policy().requests_for(&rights, after, now) {
+        for access_request in state.policy().requests_for(&permissions, after, now) {
             if !page.push(
                 access_request.id.as_str(),
-                encode_request(state, &rights, access_request, now),
+                encode_request(state, &permissions, access_request, now),
             ) {
                 break;
             }
@@ -103,8 +103,10 @@ impl Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let id = ObjectId::parse(&request.into_inner().id).map_err(invalid)?;
-        let decided_by =
-            manager.rights(&view.state, &context).identity().map(|identity| identity.name.clone());
+        let decided_by = manager
+            .permissions(&view.state, &context)
+            .identity()
+            .map(|identity| identity.name.clone());
         let change = RequestChange::Close(id, Decision { verdict, decided_by });
         propose(&manager, context, &view.state, change).await.map(Response::new)
     }
@@ -120,22 +122,22 @@ async fn propose(
 ) -> Result<v1::AccessRequest, Status> {
     let (RequestChange::Open(id, _) | RequestChange::Close(id, _)) = change;
     let change = PolicyChange::Request(change);
-    let rights = manager.rights(state, &context);
+    let permissions = manager.permissions(state, &context);
     let now = manager.now();
     let action = Action::Access(change.clone());
-    state.authorize(&rights, &action, now).or_status()?;
+    state.authorize(&permissions, &action, now).or_status()?;
     let new_policy = state.policy().with_change(&change, now).or_status()?;
     Box::pin(manager.act_for(context, action)).await?;
     let request = new_policy
         .requests()
         .find(|request| request.id == id)
         .expect("the step created or closed this request");
-    Ok(encode_request(state, &rights, request, now))
+    Ok(encode_request(state, &permissions, request, now))
 }
 
 fn encode_request(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     request: &AccessRequest,
     now: Timestamp,
 ) -> v1::AccessRequest {
@@ -143,7 +145,7 @@ fn encode_request(
     let new_policy =
         decision.is_none().then(|| state.policy().with_approved(grant, now).ok()).flatten();
     let effects =
-        new_policy.map(|new_policy| state.effects(&new_policy, [&grant.subject], rights, now));
+        new_policy.map(|new_policy| state.effects(&new_policy, [&grant.subject], permissions, now));
     let closed_by = decision.as_ref().and_then(|decision| decision.decided_by.as_ref());
     v1::AccessRequest {
         id: id.to_string(),

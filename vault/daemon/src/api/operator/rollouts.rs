@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::secret::{Class, Secret};
 use coffer_core::service::holder::{Cause, HolderState};
 use coffer_core::state::{Holder, HolderGroup, State};
@@ -44,13 +44,13 @@ async fn watch(
     class: Class,
     request: Request<InspectSecretRequest>,
 ) -> WatchResult {
-    let (_, view, rights) = daemon.view_for(&request).await?;
+    let (_, view, permissions) = daemon.view_for(&request).await?;
     let reader = Reader::from_request(daemon, &request)?;
     let reference = request.into_inner().reference;
-    let object = rights.find_secret(&view.state, class, &reference).or_status()?;
-    let changes = reader.watch_every(PAUSE, class.into(), move |manager, view, rights| {
-        let object = rights.find_secret(&view.state, class, &reference).or_status()?;
-        let mut message = rollout(&view.state, rights, class, object, manager.now());
+    let object = permissions.find_secret(&view.state, class, &reference).or_status()?;
+    let changes = reader.watch_every(PAUSE, class.into(), move |manager, view, permissions| {
+        let object = permissions.find_secret(&view.state, class, &reference).or_status()?;
+        let mut message = rollout(&view.state, permissions, class, object, manager.now());
         message.value.get_or_insert_default().certificate_expires_at =
             manager.metrics().stored_certificates.expires_at(class, object);
         Ok(message)
@@ -60,16 +60,16 @@ async fn watch(
 
 fn rollout(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     class: Class,
     object: &Secret,
     now: Timestamp,
 ) -> v1::Rollout {
-    let mut value = convert::value_with_versions(state, rights, class, object, now);
-    holders::add_holder_details(state, rights, object, &mut value);
+    let mut value = convert::value_with_versions(state, permissions, class, object, now);
+    holders::add_holder_details(state, permissions, object, &mut value);
 
     let target = object.canary_version().unwrap_or_else(|| object.current());
-    let mut groups = visible_groups(state, rights, object);
+    let mut groups = visible_groups(state, permissions, object);
     let total = tally(groups.iter().map(|(_, group)| group), target);
     keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| group.holders.iter().map(urgency).max());
     let share = per_group_limit(groups.iter().map(|(_, group)| group.holders.len()).collect());
@@ -96,14 +96,19 @@ fn rollout(
 
 /// Merges the services that the caller may not see into one unnamed group. Leaving them out would
 /// make an old version look unused.
-fn visible_groups(state: &State, rights: &Rights, object: &Secret) -> Vec<(String, HolderGroup)> {
+fn visible_groups(
+    state: &State,
+    permissions: &Permissions,
+    object: &Secret,
+) -> Vec<(String, HolderGroup)> {
     let mut all_groups = state.holders(object);
     for group in all_groups.values_mut() {
         group.holders.retain(Holder::is_listed);
     }
 
-    let (mut groups, hidden): (Vec<_>, Vec<_>) =
-        all_groups.into_iter().partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
+    let (mut groups, hidden): (Vec<_>, Vec<_>) = all_groups
+        .into_iter()
+        .partition(|(name, _)| permissions.may(Verb::See, Kind::Service, name));
     let mut holders: Vec<_> = hidden.into_iter().flat_map(|(_, group)| group.holders).collect();
     holders.sort_by_key(|holder| (!holder.is_canary, holder.held.first().copied(), holder.kind));
     if !holders.is_empty() {

@@ -1,6 +1,6 @@
 //! The calls of the `Secrets` service that change rotation schedules, and a schedule's description.
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
@@ -21,9 +21,10 @@ pub(super) async fn set(
     request: Request<v1::ScheduleSecretRequest>,
 ) -> ChangeResult {
     let context = request_context(&request, &[])?;
-    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let (manager, view, permissions) = daemon.view_for(&request).await?;
     let request = request.into_inner();
-    let secret = rights.find_secret(&view.state, Class::Secret, &request.reference).or_status()?;
+    let secret =
+        permissions.find_secret(&view.state, Class::Secret, &request.reference).or_status()?;
     let before = secret.rotation().map(|rotation| rotation.schedule.clone());
     let change = RotationChange::Set(parse_schedule(before, &request)?);
     Ok(change_response(manager.change_rotation(context, &secret.id.to_string(), change).await?))
@@ -77,11 +78,15 @@ pub(super) fn untested_secret_names(manager: &Manager, objects: &[ObjectId]) -> 
 }
 
 /// Describes a schedule, without revealing services that the caller may not see.
-pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::RotationStatus {
+pub(in crate::api) fn describe(
+    permissions: &Permissions,
+    rotation: &Rotation,
+) -> v1::RotationStatus {
     let schedule = &rotation.schedule;
     let job = schedule.job.as_ref().map(ServiceName::as_str);
-    let job = job.map(|job| if rights.may(Verb::See, Kind::Service, job) { job } else { HIDDEN });
-    let problem = rotation.failure.as_ref().map(|problem| rights.visible_reason(problem));
+    let job =
+        job.map(|job| if permissions.may(Verb::See, Kind::Service, job) { job } else { HIDDEN });
+    let problem = rotation.failure.as_ref().map(|problem| permissions.visible_reason(problem));
     v1::RotationStatus {
         every_secs: schedule.every_secs,
         job: job.unwrap_or_default().to_owned(),

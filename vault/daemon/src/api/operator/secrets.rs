@@ -1,7 +1,7 @@
 //! The `Secrets` and `Configs` services, which share an implementation. Functions named after
 //! secrets also handle configs, depending on `class`.
 
-use coffer_core::access::{RequiredRight, Rights, Verb};
+use coffer_core::access::{Permissions, RequiredPermission, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
@@ -96,12 +96,14 @@ pub(in crate::api) async fn create_secrets(
 /// Resolves a reference and checks for write permission. Must be called before a value is compared.
 fn resolve_writable<'a>(
     state: &'a State,
-    rights: &Rights,
+    permissions: &Permissions,
     class: Class,
     reference: &str,
 ) -> Result<&'a Secret, Status> {
-    let object = rights.find_secret(state, class, reference).or_status()?;
-    rights.require(&RequiredRight::new(Verb::Write, class, object.name.shared())).or_status()?;
+    let object = permissions.find_secret(state, class, reference).or_status()?;
+    permissions
+        .require(&RequiredPermission::new(Verb::Write, class, object.name.shared()))
+        .or_status()?;
     Ok(object)
 }
 
@@ -116,7 +118,7 @@ fn audit_requested<'a>(
     let (Ok(manager), Some(audited)) = (daemon.manager(), &context.audited) else { return };
     *audited.objects.lock() = manager.consensus().with_state(|state| {
         let objects = references
-            .filter_map(|reference| Rights::root().find_secret(state, class, reference).ok());
+            .filter_map(|reference| Permissions::root().find_secret(state, class, reference).ok());
         objects.map(|object| object.id).collect()
     });
 }
@@ -157,23 +159,25 @@ pub(in crate::api) async fn inspect_secret(
     class: Class,
     request: Request<v1::InspectSecretRequest>,
 ) -> Result<Response<v1::InspectSecretResponse>, Status> {
-    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let (manager, view, permissions) = daemon.view_for(&request).await?;
     let reference = request.get_ref().reference.as_str();
     if class == Class::Config {
         audit_requested(daemon, &request_context(&request, &[])?, class, [reference].into_iter());
     }
-    let object = rights.find_secret(&view.state, class, reference).or_status()?;
+    let object = permissions.find_secret(&view.state, class, reference).or_status()?;
     let mut value =
-        convert::value_with_versions(&view.state, &rights, class, object, manager.now());
-    holders::add_holder_details(&view.state, &rights, object, &mut value);
+        convert::value_with_versions(&view.state, &permissions, class, object, manager.now());
+    holders::add_holder_details(&view.state, &permissions, object, &mut value);
     value.is_unreadable = (object.current_version())
         .is_none_or(|version| !view.state.is_readable(object, version, manager.now()));
     value.certificate_expires_at = manager.metrics().stored_certificates.expires_at(class, object);
     if class == Class::Config {
-        value.data = convert::data(&manager, &rights, object)?;
+        value.data = convert::data(&manager, &permissions, object)?;
     } else {
-        value.followers =
-            rights.followers(&view.state, [object.name.as_str()]).map(|(name, _)| name).collect();
+        value.followers = permissions
+            .followers(&view.state, [object.name.as_str()])
+            .map(|(name, _)| name)
+            .collect();
     }
     let index = view.state.index();
     let response = v1::InspectSecretResponse { value: Some(value), index };
@@ -234,11 +238,11 @@ pub(in crate::api) async fn rotate_secrets(
     let manager = daemon.manager()?;
     let mut is_stored: Vec<bool> = vec![true; versions.len()];
     let mut guess = None;
-    if let Some((_, view, rights)) = snapshot {
-        guess = Some(manager.charge_guess(&context, &rights)?);
+    if let Some((_, view, permissions)) = snapshot {
+        guess = Some(manager.charge_guess(&context, &permissions)?);
         let mut compared = Vec::new();
         for (is_new, version) in is_stored.iter_mut().zip(&versions) {
-            let object = resolve_writable(&view.state, &rights, class, &version.reference)?;
+            let object = resolve_writable(&view.state, &permissions, class, &version.reference)?;
             *is_new = is_change(&manager, class, object, version, merge)?;
             compared.push(object.id);
         }
@@ -290,7 +294,9 @@ fn folder_notices(
     let state =
         manager.consensus().with_state(|state| state.has_followers().then(|| state.clone()))?;
     let names = objects.iter().filter_map(|id| Some(state.secrets().get(*id)?.name.as_str()));
-    Some(encode_notices(manager.rights(&state, context).folder_notices(&state, &names.collect())))
+    Some(encode_notices(
+        manager.permissions(&state, context).folder_notices(&state, &names.collect()),
+    ))
 }
 
 fn encode_notices(
@@ -446,12 +452,12 @@ pub(in crate::api) async fn update_secret(
     if let Some(unchanged) = same {
         // Docker's clients send back the whole object, but may only change its labels.
         let value = Plaintext::new(unchanged.value);
-        let (manager, view, rights) = view_future.await?;
-        let object = resolve_writable(&view.state, &rights, class, &reference)?;
+        let (manager, view, permissions) = view_future.await?;
+        let object = resolve_writable(&view.state, &permissions, class, &reference)?;
         let guess = context
             .as_ref()
             .ok()
-            .map(|context| manager.charge_guess(context, &rights))
+            .map(|context| manager.charge_guess(context, &permissions))
             .transpose()?;
         let is_same = object.name.as_str() == unchanged.name
             && (value.expose().is_empty() || manager.is_current(class, object, &value)?);

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
 use coffer_core::service::task::Task;
 use coffer_core::state::State;
 use coffer_manager::{CallError, Changed};
@@ -33,7 +33,7 @@ pub(super) fn change_response(
 /// Converts tasks to messages, sorted by slot and then newest first.
 fn task_messages<'a>(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
 ) -> Vec<coffer_proto::v1::Task> {
     let mut tasks: Vec<_> = tasks.collect();
@@ -42,8 +42,8 @@ fn task_messages<'a>(
         tasks.iter().map(|task| task.held.len()).sum::<usize>() <= holders::HELD_SHOWN_MAX;
     let describe = |task: &Arc<Task>| {
         let held = if includes_held { &task.held[..] } else { &[] };
-        let held = holders::held_versions(state, rights, held);
-        coffer_proto::v1::Task { held, ..convert::task(state, rights, task) }
+        let held = holders::held_versions(state, permissions, held);
+        coffer_proto::v1::Task { held, ..convert::task(state, permissions, task) }
     };
     tasks.into_iter().map(describe).collect()
 }
@@ -70,13 +70,13 @@ impl Services for Daemon {
         &self,
         request: Request<ListServicesRequest>,
     ) -> Result<Response<ListServicesResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
+        let (_, view, permissions) = self.view_for(&request).await?;
         let request = request.into_inner();
         let (after, limit) = convert::page(request.limit, &request.after);
         let mut page = convert::Page::new(limit);
-        let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
+        let services = permissions.list(Kind::Service, view.state.services(), after.as_ref());
         for service in services.filter(|service| !service.spec.is_volume()) {
-            let message = specs::summary(&view.state, &rights, service);
+            let message = specs::summary(&view.state, &permissions, service);
             if !page.push_sized(service.spec.name.as_str(), message, service.memory_bytes()) {
                 break;
             }
@@ -89,11 +89,12 @@ impl Services for Daemon {
         &self,
         request: Request<InspectServiceRequest>,
     ) -> Result<Response<InspectServiceResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        let service =
+            permissions.find_service(&view.state, &request.get_ref().reference).or_status()?;
         let id = service.id.object();
         let name = service.spec.name.as_str();
-        let service = Some(specs::details(&view.state, &rights, service));
+        let service = Some(specs::details(&view.state, &permissions, service));
         let index = view.state.index();
         Ok(convert::response_for_named_object(InspectServiceResponse { service, index }, id, name))
     }
@@ -102,7 +103,7 @@ impl Services for Daemon {
         &self,
         request: Request<ListTasksRequest>,
     ) -> Result<Response<ListTasksResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let ListTasksRequest { reference, node } = request.into_inner();
 
         let node = match node.as_str() {
@@ -110,7 +111,8 @@ impl Services for Daemon {
             "self" => Some(manager.node_id()),
             node => Some(nodes::find(&view, node)?.id),
         };
-        let service = (!reference.is_empty()).then(|| rights.find_service(&view.state, &reference));
+        let service =
+            (!reference.is_empty()).then(|| permissions.find_service(&view.state, &reference));
         let service = service.transpose().or_status()?;
 
         let tasks: Box<dyn Iterator<Item = &Arc<Task>>> = match (service, node) {
@@ -120,12 +122,12 @@ impl Services for Daemon {
         };
         let tasks = tasks.filter(|task| node.is_none_or(|node| task.node == node));
         let is_visible = |task: &&Arc<Task>| {
-            rights.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
+            permissions.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
                 && view.state.volume_of(task).is_none()
         };
 
         Ok(Response::new(ListTasksResponse {
-            tasks: task_messages(&view.state, &rights, tasks.filter(is_visible)),
+            tasks: task_messages(&view.state, &permissions, tasks.filter(is_visible)),
             service_name: service.map_or_else(String::new, |service| service.spec.name.to_string()),
             index: view.state.index(),
         }))
@@ -135,16 +137,22 @@ impl Services for Daemon {
         &self,
         request: Request<InspectServiceRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        let service =
+            permissions.find_service(&view.state, &request.get_ref().reference).or_status()?;
         let id = service.id.to_string();
-        let changes =
-            Reader::from_request(self, &request)?.watch(Kind::Service, move |_, view, rights| {
+        let changes = Reader::from_request(self, &request)?.watch(
+            Kind::Service,
+            move |_, view, permissions| {
                 let state = &view.state;
-                let service = rights.find_service(state, &id).or_status()?;
-                let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
-                Ok(ServiceAndTasks { service: Some(specs::details(state, rights, service)), tasks })
-            });
+                let service = permissions.find_service(state, &id).or_status()?;
+                let tasks = task_messages(state, permissions, state.tasks().of_service(service.id));
+                Ok(ServiceAndTasks {
+                    service: Some(specs::details(state, permissions, service)),
+                    tasks,
+                })
+            },
+        );
         Ok(convert::response_for_named_object(
             changes,
             service.id.object(),
@@ -204,14 +212,15 @@ impl Services for Daemon {
         &self,
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let reader = Reader::from_request(self, &request)?;
         let query = request.get_ref();
-        let service = rights.find_service(&view.state, &query.reference).or_status()?;
-        let required = RequiredRight::new(Verb::Read, Kind::Service, service.spec.name.as_str());
-        let required = RequiredRight { id: Some(service.id.object()), ..required };
-        let require = move |rights: &Rights| rights.require(&required);
-        require(&rights).or_status()?;
+        let service = permissions.find_service(&view.state, &query.reference).or_status()?;
+        let required =
+            RequiredPermission::new(Verb::Read, Kind::Service, service.spec.name.as_str());
+        let required = RequiredPermission { id: Some(service.id.object()), ..required };
+        let require = move |permissions: &Permissions| permissions.require(&required);
+        require(&permissions).or_status()?;
         let (lines, work) =
             logs::from_all_nodes(self.output(manager), service.id, logs::range_of(query));
         self.spawn_for(convert::payer(&request), work);

@@ -1,7 +1,7 @@
 //! The `Sessions` service: logins, child sessions and renewals for clients with bearer tokens.
 
 use coffer_core::access::{
-    JwtRequest, LeaseTerms, Rights, Session, SessionChange, SessionOrigin, bearer_key,
+    JwtRequest, LeaseTerms, Permissions, Session, SessionChange, SessionOrigin, bearer_key,
 };
 use coffer_core::id::ObjectId;
 use coffer_core::state::command::Action;
@@ -59,16 +59,16 @@ impl Sessions for Daemon {
     }
 
     async fn lookup(&self, request: Request<v1::OwnSessionRequest>) -> SessionResponse {
-        let (manager, _, rights) = self.view_for(&request).await?;
-        describe(&rights, manager.now()).map(Response::new)
+        let (manager, _, permissions) = self.view_for(&request).await?;
+        describe(&permissions, manager.now()).map(Response::new)
     }
 
     async fn create(&self, request: Request<v1::CreateSessionRequest>) -> SessionResponse {
         let context = request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let request = request.into_inner();
-        let parent = caller_session(&rights)?.key;
-        rights.require_same_policies(&request.policies).or_status()?;
+        let parent = caller_session(&permissions)?.key;
+        permissions.require_same_policies(&request.policies).or_status()?;
         if !request.display_name.is_empty() {
             context.add_audit_note(&format!("name={}", quoted(&request.display_name)));
         }
@@ -85,10 +85,10 @@ impl Sessions for Daemon {
 
     async fn renew(&self, request: Request<v1::RenewSessionRequest>) -> SessionResponse {
         let context = request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let session = caller_session(&rights)?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let session = caller_session(&permissions)?;
         if session.is_access_token() {
-            return describe(&rights, manager.now()).map(Response::new);
+            return describe(&permissions, manager.now()).map(Response::new);
         }
         let ttl_ns = request.get_ref().ttl_secs.saturating_mul(NS_PER_SEC);
         let change = SessionChange::Renew { key: session.key, ttl_ns };
@@ -101,14 +101,14 @@ impl Sessions for Daemon {
         request: Request<v1::RevokeSessionRequest>,
     ) -> Result<Response<v1::AccessChanged>, Status> {
         let context = request_context(&request, &[])?;
-        let (manager, view, mut rights) = self.view_for(&request).await?;
+        let (manager, view, mut permissions) = self.view_for(&request).await?;
         let session = if let Some(token) = request.into_inner().token.map(Zeroizing::new) {
             let key = bearer_key(token.trim())
                 .ok_or_else(|| Status::invalid_argument("expected the whole token, not its ID"))?;
-            rights = view.state.policy().rights_of_key(&key, manager.now());
-            rights.session().filter(|session| manager.now() < session.until)
+            permissions = view.state.policy().permissions_of_key(&key, manager.now());
+            permissions.session().filter(|session| manager.now() < session.until)
         } else {
-            Some(caller_session(&rights)?)
+            Some(caller_session(&permissions)?)
         };
         let Some(session) = session else {
             return Ok(Response::new(v1::AccessChanged { index: view.state.index() }));
@@ -126,9 +126,9 @@ fn generate() -> (AccessToken, KeyDigest) {
     (token, key)
 }
 
-fn caller_session(rights: &Rights) -> Result<&Session, Status> {
-    rights.require_login().or_status()?;
-    rights.session().ok_or_else(|| {
+fn caller_session(permissions: &Permissions) -> Result<&Session, Status> {
+    permissions.require_login().or_status()?;
+    permissions.session().ok_or_else(|| {
         Status::invalid_argument(
             "this request needs a token. To get one, run: coffer access token create NAME",
         )
@@ -139,21 +139,21 @@ fn caller_session(rights: &Rights) -> Result<&Session, Status> {
 async fn respond(manager: &Manager, index: u64, key: KeyDigest, token: &str) -> SessionResponse {
     let view = manager.read_as(Freshness::AtLeast(index)).await?;
     let now = manager.now();
-    let session = describe(&view.state.policy().rights_of_key(&key, now), now)?;
+    let session = describe(&view.state.policy().permissions_of_key(&key, now), now)?;
     Ok(Response::new(v1::BearerSession { token: token.to_owned(), ..session }))
 }
 
-fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status> {
-    let mut policies = rights.policies();
+fn describe(permissions: &Permissions, now: Timestamp) -> Result<v1::BearerSession, Status> {
+    let mut policies = permissions.policies();
     policies.sort();
     let caller = v1::BearerSession {
-        identity: rights.subjects().next().unwrap_or("root").to_owned(),
-        identity_id: rights.identity().map_or_default(|identity| identity.id.to_string()),
+        identity: permissions.subjects().next().unwrap_or("root").to_owned(),
+        identity_id: permissions.identity().map_or_default(|identity| identity.id.to_string()),
         policies,
         ..v1::BearerSession::default()
     };
-    let Some(session) = rights.session() else {
-        return rights.require_login().or_status().map(|()| caller);
+    let Some(session) = permissions.session() else {
+        return permissions.require_login().or_status().map(|()| caller);
     };
 
     let lease = session.lease;

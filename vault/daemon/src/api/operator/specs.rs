@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::schedule::{JobProgress, desired_tasks, placement_blocker};
 use coffer_core::service::task::TaskState;
 use coffer_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
@@ -21,13 +21,13 @@ pub(super) fn decode_spec(spec: Option<spec::ServiceSpec>) -> Result<ServiceSpec
     Ok(message::decode_spec(spec)?)
 }
 
-pub(super) fn details(state: &State, rights: &Rights, service: &Service) -> v1::Service {
-    let warnings = rights.folder_warnings(state, service);
-    v1::Service { warnings, ..summary(state, rights, service) }
+pub(super) fn details(state: &State, permissions: &Permissions, service: &Service) -> v1::Service {
+    let warnings = permissions.folder_warnings(state, service);
+    v1::Service { warnings, ..summary(state, permissions, service) }
 }
 
-pub(super) fn summary(state: &State, rights: &Rights, service: &Service) -> v1::Service {
-    let can_read = rights.may(Verb::Read, Kind::Service, service.spec.name.as_str());
+pub(super) fn summary(state: &State, permissions: &Permissions, service: &Service) -> v1::Service {
+    let can_read = permissions.may(Verb::Read, Kind::Service, service.spec.name.as_str());
     let spec_to = |spec: &ServiceSpec| {
         if can_read { message::encode_spec(spec) } else { message::encode_spec(&redact_spec(spec)) }
     };

@@ -80,10 +80,10 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
     let ClusterHealth { view, raft_status, managers, mut facts } =
         ClusterHealth::collect(manager).await;
     let state = &view.state;
-    let rights = reader.rights_in(&view.state);
-    rights.filter_health_facts(state, &mut facts);
+    let permissions = reader.permissions_in(&view.state);
+    permissions.filter_health_facts(state, &mut facts);
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
-    if !rights.may(Verb::See, Kind::Secret, "*") {
+    if !permissions.may(Verb::See, Kind::Secret, "*") {
         // Hide failure messages from this caller, because they may name a secret.
         controllers
             .iter_mut()
@@ -92,7 +92,7 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
     }
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let warnings = warnings(&facts).into_iter().map(warning);
-    let volumes = rights
+    let volumes = permissions
         .list(Kind::Service, state.services(), None)
         .filter(|service| service.spec.is_volume())
         .count();
@@ -122,9 +122,9 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         root_expiry: facts.root_expiry_secs,
         key_epoch: state.epoch().0,
         level: state.level().0,
-        secrets: count(rights.count(Kind::Secret, state.secrets())),
-        configs: count(rights.count(Kind::Config, state.configs())),
-        services: count(rights.count(Kind::Service, state.services()) - volumes),
+        secrets: count(permissions.count(Kind::Secret, state.secrets())),
+        configs: count(permissions.count(Kind::Config, state.configs())),
+        services: count(permissions.count(Kind::Service, state.services()) - volumes),
         volumes: count(volumes),
         nodes: count(state.nodes().count()),
         node_id: manager.node_id().to_string(),

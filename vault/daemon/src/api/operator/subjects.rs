@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use coffer_core::access::{
-    Binding, FOREVER, IdentityChange, IssuerName, JwtLogin, Kind, Login, Names, RequiredRight,
-    Rights, Role, SubjectName, Token, TokenDigest, Verb,
+    Binding, FOREVER, IdentityChange, IssuerName, JwtLogin, Kind, Login, Names, Permissions,
+    RequiredPermission, Role, SubjectName, Token, TokenDigest, Verb,
 };
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::limits::GROUP_CHANGE_MAX;
@@ -88,11 +88,11 @@ pub(super) fn encode_binding(binding: &Binding) -> v1::Binding {
 }
 
 /// Parses a permission to check. An empty name means all names.
-pub(super) fn parse_required_right(
+pub(super) fn parse_required_permission(
     verb: &str,
     kind: &str,
     name: &str,
-) -> Result<RequiredRight, Status> {
+) -> Result<RequiredPermission, Status> {
     let verb = Verb::parse(verb).map_err(invalid)?;
     let kind = Kind::parse(kind).map_err(invalid)?;
     if Role::allowing(verb, kind).next().is_none() {
@@ -101,9 +101,9 @@ pub(super) fn parse_required_right(
         return Err(invalid(format_args!("{kind} has no verb {verb}: expected one of {verbs}")));
     }
     if name.is_empty() || !kind.has_names() {
-        return Ok(RequiredRight::on_all(verb, kind));
+        return Ok(RequiredPermission::on_all(verb, kind));
     }
-    Ok(RequiredRight::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
+    Ok(RequiredPermission::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
 }
 
 /// Parses a local user given as `HOST:UID`.
@@ -141,17 +141,17 @@ fn format_login(state: &State, login: &Login) -> String {
     }
 }
 
-/// Describes an identity or group, limited to what the caller may see. A caller whose rights cover
+/// Describes an identity or group, limited to what the caller may see. A caller whose permissions cover
 /// only some names, such as a team lead, sees only the bindings within those names and the subjects
 /// that have them.
 pub(super) fn encode_subject(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     name: &SubjectName,
     now: Timestamp,
 ) -> Option<v1::Subject> {
     let is_visible = |binding: &&Binding| {
-        now < binding.until && rights.may(Verb::See, Kind::Access, binding.names.as_str())
+        now < binding.until && permissions.may(Verb::See, Kind::Access, binding.names.as_str())
     };
     let bindings = state.policy().bindings_of(name.as_str()).iter().filter(is_visible);
     let identity = state.policy().identity(name.as_str());
@@ -162,7 +162,7 @@ pub(super) fn encode_subject(
         ..v1::Subject::default()
     };
 
-    let can_see_all = rights.may(Verb::See, Kind::Access, "*");
+    let can_see_all = permissions.may(Verb::See, Kind::Access, "*");
     let Some(identity) = identity.filter(|_| can_see_all) else {
         let is_listed = !subject.bindings.is_empty() || can_see_all && !name.is_built_in();
         return is_listed.then_some(subject);

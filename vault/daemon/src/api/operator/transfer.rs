@@ -1,6 +1,6 @@
 //! The calls of the `Secrets` service that rename and copy secrets.
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::name::SecretName;
 use coffer_core::state::{State, Transfer};
 use coffer_core::time::Timestamp;
@@ -12,22 +12,23 @@ use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
-/// The maximum number of subjects that are listed by name for each set of rights.
+/// The maximum number of subjects that are listed by name for each set of permissions.
 const SUBJECTS_NAMED: usize = 100;
 
 pub(super) async fn plan(
     daemon: &Daemon,
     request: Request<v1::PlanTransferRequest>,
 ) -> Result<Response<v1::TransferPlan>, Status> {
-    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let (manager, view, permissions) = daemon.view_for(&request).await?;
     let v1::PlanTransferRequest { source, target, is_move } = request.into_inner();
     let target = SecretName::parse(&target).map_err(RequestError::from)?;
     let transfer = if is_move { Transfer::Move } else { Transfer::Copy };
-    let source = rights.find_source(&view.state, transfer, &source, &target).or_status()?;
-    let compare = |from, to| list_gained_rights(&view.state, &rights, [from, to], manager.now());
+    let source = permissions.find_source(&view.state, transfer, &source, &target).or_status()?;
+    let compare =
+        |from, to| list_gained_permissions(&view.state, &permissions, [from, to], manager.now());
     let changed = [target.as_str()].into_iter().chain(is_move.then(|| source.name.as_str()));
     let plan = v1::TransferPlan {
-        followers: rights.followers(&view.state, changed).map(|(name, _)| name).collect(),
+        followers: permissions.followers(&view.state, changed).map(|(name, _)| name).collect(),
         id: source.id.to_string(),
         gains: compare(&source.name, &target),
         losses: if is_move { compare(&target, &source.name) } else { Vec::new() },
@@ -35,16 +36,16 @@ pub(super) async fn plan(
     Ok(convert::response_for_named_object(plan, source.id, source.name.as_str()))
 }
 
-/// Lists who has more rights on `to` than on `from`. A caller who may not see who has access to
+/// Lists who has more permissions on `to` than on `from`. A caller who may not see who has access to
 /// `to` only receives counts.
-fn list_gained_rights(
+fn list_gained_permissions(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     [from, to]: [&SecretName; 2],
     now: Timestamp,
 ) -> Vec<v1::TransferEffect> {
     let max_named =
-        if rights.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
+        if permissions.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
     let gains = state.policy().gains(from, to, now).into_iter();
     gains
         .map(|(verbs, subjects)| v1::TransferEffect {

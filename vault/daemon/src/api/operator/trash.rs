@@ -17,7 +17,7 @@ pub(super) async fn list(
     daemon: &Daemon,
     request: Request<v1::ListSecretsRequest>,
 ) -> Result<Response<v1::ListDeletedResponse>, Status> {
-    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let (manager, view, permissions) = daemon.view_for(&request).await?;
     let state = &view.state;
     let request = request.into_inner();
     let now = manager.now();
@@ -28,7 +28,7 @@ pub(super) async fn list(
 
     let mut page = convert::Page::new(convert::page(request.limit, "").1);
     let mut scan = Scan::default();
-    let visible = rights.visible_patterns(Kind::Secret).into_iter();
+    let visible = permissions.visible_patterns(Kind::Secret).into_iter();
     for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
         let Secret { id, name, labels, .. } = &deleted.secret;
         scan.visit(&deleted.secret).await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
 use coffer_core::id::NodeId;
 use coffer_core::limits::{HOLDER_TEXT_BYTES_MAX, NODES_MAX};
 use coffer_core::service::volume::{CopyState, VolumeSpec};
@@ -36,9 +36,10 @@ impl Volumes for Daemon {
         request: Request<v1::CreateVolumeRequest>,
     ) -> Reply<ChangeResponse> {
         let context = convert::request_context(&request, &request.get_ref().request_id)?;
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let spec = request.into_inner().spec.unwrap_or_default();
-        let spec = prepare_spec(&manager, &view.state, &rights, spec, &BTreeSet::new()).await?;
+        let spec =
+            prepare_spec(&manager, &view.state, &permissions, spec, &BTreeSet::new()).await?;
         change_response(manager.create_volume(context, spec).await)
     }
 
@@ -47,11 +48,11 @@ impl Volumes for Daemon {
         request: Request<v1::UpdateVolumeRequest>,
     ) -> Reply<ChangeResponse> {
         let context = convert::request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::UpdateVolumeRequest { spec, expected, force, skip_failing, leave_stopped } =
             request.into_inner();
         let spec = spec.unwrap_or_default();
-        let volume = rights.find_volume(&view.state, &spec.name).or_status()?;
+        let volume = permissions.find_volume(&view.state, &spec.name).or_status()?;
         if !leave_stopped.is_empty() {
             let name = leave_stopped.chars().take(HOLDER_TEXT_BYTES_MAX).collect();
             return change_response(manager.leave_stopped(context, volume.id, name).await);
@@ -59,8 +60,9 @@ impl Volumes for Daemon {
         if skip_failing {
             return change_response(manager.skip_failing(context, volume.id).await);
         }
-        let spec = prepare_spec(&manager, &view.state, &rights, spec, &volume.spec.placement.nodes)
-            .await?;
+        let spec =
+            prepare_spec(&manager, &view.state, &permissions, spec, &volume.spec.placement.nodes)
+                .await?;
         change_response(
             manager.update_volume(context.forced_if(force), volume.id, expected, spec).await,
         )
@@ -70,12 +72,12 @@ impl Volumes for Daemon {
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> Reply<v1::ListVolumesResponse> {
-        let (_, view, rights) = self.view_for(&request).await?;
+        let (_, view, permissions) = self.view_for(&request).await?;
         let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
         let mut page = convert::Page::new(limit);
-        let visible = rights.list(Kind::Service, view.state.services(), after.as_ref());
+        let visible = permissions.list(Kind::Service, view.state.services(), after.as_ref());
         for volume in visible.filter(|volume| volume.spec.is_volume()) {
-            let message = summary(&view.state, &rights, volume);
+            let message = summary(&view.state, &permissions, volume);
             if !page.push_sized(volume.spec.name.as_str(), message, volume.memory_bytes()) {
                 break;
             }
@@ -88,9 +90,10 @@ impl Volumes for Daemon {
         &self,
         request: Request<v1::InspectVolumeRequest>,
     ) -> Reply<v1::Volume> {
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
-        let message = details(&manager, &view.state, &rights, volume);
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let volume =
+            permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        let message = details(&manager, &view.state, &permissions, volume);
         Ok(convert::response_for_named_object(
             message,
             volume.id.object(),
@@ -102,14 +105,15 @@ impl Volumes for Daemon {
         &self,
         request: Request<v1::InspectVolumeRequest>,
     ) -> Reply<Self::WatchVolumeStream> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        let volume =
+            permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
         let name = volume.spec.name.to_string();
         let changes = Reader::from_request(self, &request)?.watch(
             Kind::Service,
-            move |manager, view, rights| {
-                let volume = rights.find_volume(&view.state, &name).or_status()?;
-                Ok(details(manager, &view.state, rights, volume))
+            move |manager, view, permissions| {
+                let volume = permissions.find_volume(&view.state, &name).or_status()?;
+                Ok(details(manager, &view.state, permissions, volume))
             },
         );
         Ok(convert::response_for_named_object(
@@ -124,8 +128,9 @@ impl Volumes for Daemon {
         request: Request<v1::EvictVolumeRequest>,
     ) -> Reply<ChangeResponse> {
         let context = convert::request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let volume =
+            permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
         let node = find_node(&manager, &view.state, &request.get_ref().node)?;
         change_response(manager.evict_volume(context, volume.id, node).await)
     }
@@ -135,8 +140,9 @@ impl Volumes for Daemon {
         request: Request<v1::RemoveVolumeRequest>,
     ) -> Reply<ChangeResponse> {
         let context = convert::request_context(&request, &[])?.forced_if(request.get_ref().force);
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let volume =
+            permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
         change_response(manager.remove_volume(context, volume).await)
     }
 }
@@ -154,7 +160,7 @@ fn find_node(manager: &Manager, state: &State, reference: &str) -> Result<NodeId
 async fn prepare_spec(
     manager: &Manager,
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     mut message: v1::VolumeSpec,
     listed: &BTreeSet<NodeId>,
 ) -> Result<VolumeSpec, Status> {
@@ -174,8 +180,8 @@ async fn prepare_spec(
     };
 
     let mut spec = message::decode_volume(message).map_err(RequestError::from)?;
-    let required = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
-    rights.require(&RequiredRight { is_volume: true, ..required }).or_status()?;
+    let required = RequiredPermission::new(Verb::Write, Kind::Service, spec.name.as_str());
+    permissions.require(&RequiredPermission { is_volume: true, ..required }).or_status()?;
 
     for reference in BTreeSet::from_iter(references) {
         let id = match NodeId::parse(&reference) {
@@ -199,9 +205,9 @@ async fn prepare_spec(
     Ok(spec)
 }
 
-fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
+fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Volume {
     let name = volume.spec.name.as_str();
-    let is_hidden = !rights.may_see_contents(volume);
+    let is_hidden = !permissions.may_see_contents(volume);
     let contents = if is_hidden { &TaskSpec::default() } else { volume.spec.task.as_ref() };
     let placement = Some(v1::VolumePlacement {
         nodes: volume.spec.placement.nodes.iter().map(ToString::to_string).collect(),
@@ -226,8 +232,13 @@ fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
     }
 }
 
-fn details(manager: &Manager, state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
-    let mut message = summary(state, rights, volume);
+fn details(
+    manager: &Manager,
+    state: &State,
+    permissions: &Permissions,
+    volume: &Service,
+) -> v1::Volume {
+    let mut message = summary(state, permissions, volume);
     let copies = state.copies(volume);
     let includes_held = copies.len() * volume.spec.task.grants.len() <= HELD_SHOWN_MAX / 2;
     for (copy_state, node, copy) in copies {
@@ -239,11 +250,11 @@ fn details(manager: &Manager, state: &State, rights: &Rights, volume: &Service) 
             state: copy_state.to_wire(),
             error: copy.filter(|_| shows_error).map_or_default(|copy| copy.status.error.clone()),
             serves_docker: state.volume_report(node).is_some_and(|report| report.serves_docker),
-            held: holders::held_versions(state, rights, held),
+            held: holders::held_versions(state, permissions, held),
         });
     }
-    message.warnings = rights.folder_warnings(state, volume);
-    message.warnings.extend(manager.field_warnings(state, rights, volume));
-    holders::add_volume_holders(state, rights, volume, &mut message);
+    message.warnings = permissions.folder_warnings(state, volume);
+    message.warnings.extend(manager.field_warnings(state, permissions, volume));
+    holders::add_volume_holders(state, permissions, volume, &mut message);
     message
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coffer_core::access::{Kind, RequiredRight, Verb};
+use coffer_core::access::{Kind, RequiredPermission, Verb};
 use coffer_core::name::ServiceName;
 use coffer_core::state::State;
 use coffer_core::state::command::Action;
@@ -47,7 +47,7 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::ListCertsRequest>,
     ) -> Result<Response<v1::ListCertsResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let query = request.get_ref();
         let now_secs = manager.wall_time().secs();
         let name = non_empty(&query.name).map(Name::parse).transpose().map_err(invalid)?;
@@ -55,7 +55,7 @@ impl Certs for Daemon {
         let is_match = |record: &Record| {
             let request = &record.request;
             let service = request.variables.service.as_deref().unwrap_or_default();
-            rights.can_see_certificate(record)
+            permissions.can_see_certificate(record)
                 && name.as_ref().is_none_or(|name| request.names.contains(name))
                 && matches_filter(&query.profile, &request.profile)
                 && matches_filter(&query.service, service)
@@ -82,8 +82,9 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::InspectCertRequest>,
     ) -> Result<Response<v1::Cert>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let record = rights.find_certificate(&view.state, &request.get_ref().serial).or_status()?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
+        let record =
+            permissions.find_certificate(&view.state, &request.get_ref().serial).or_status()?;
         Ok(Response::new(cert(
             record,
             view.state.certificate_status(record, manager.wall_time().secs()),
@@ -94,13 +95,15 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::RevokeCertRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
+        let (_, view, permissions) = self.view_for(&request).await?;
         let query = request.get_ref();
         let reason = non_empty(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
         let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
 
         if let Some(holder) = non_empty(&query.holder).map(str::to_owned) {
-            rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cert)).or_status()?;
+            permissions
+                .require(&RequiredPermission::on_all(Verb::Write, Kind::Cert))
+                .or_status()?;
             let serials = view
                 .run_blocking(move |state| {
                     state.workload().records.charged(|record| record.belongs_to(&holder))
@@ -118,13 +121,15 @@ impl Certs for Daemon {
         }
 
         let serial = if query.is_unlisted {
-            rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cert)).or_status()?;
+            permissions
+                .require(&RequiredPermission::on_all(Verb::Write, Kind::Cert))
+                .or_status()?;
             let serial = Serial::parse(&query.serial.replace(':', "").to_ascii_lowercase());
             serial.filter(|serial| serial.is_workload()).ok_or_else(|| {
                 invalid("expected the full serial number of a workload certificate")
             })?
         } else {
-            rights.find_certificate(&view.state, &query.serial).or_status()?.serial
+            permissions.find_certificate(&view.state, &query.serial).or_status()?.serial
         };
         self.change_certs(&request, CertAction::Revoke(serial, reason)).await
     }
@@ -133,9 +138,10 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::RenewCertsRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let service =
-            rights.find_service_or_volume(&view.state, &request.get_ref().service).or_status()?;
+        let (_, view, permissions) = self.view_for(&request).await?;
+        let service = permissions
+            .find_service_or_volume(&view.state, &request.get_ref().service)
+            .or_status()?;
         self.change_certs(&request, CertAction::Renew(service.id)).await
     }
 
@@ -143,11 +149,11 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::TaskCertsRequest>,
     ) -> Result<Response<v1::TaskCertsResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, permissions) = self.view_for(&request).await?;
         let state = &view.state;
         let now_secs = manager.wall_time().secs();
         let service =
-            rights.find_service_or_volume(state, &request.get_ref().service).or_status()?;
+            permissions.find_service_or_volume(state, &request.get_ref().service).or_status()?;
 
         let mut certs: Vec<_> = state.task_certificates(service).collect();
         let omitted = certs.len().saturating_sub(TASK_CERTS_MAX);
@@ -220,9 +226,9 @@ impl CertProfiles for Daemon {
         &self,
         request: Request<v1::ListCertProfilesRequest>,
     ) -> Result<Response<v1::ListCertProfilesResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
+        let (_, view, permissions) = self.view_for(&request).await?;
         let is_visible =
-            |name: &str| name == DEFAULT_PROFILE || rights.may(Verb::See, Kind::Cert, name);
+            |name: &str| name == DEFAULT_PROFILE || permissions.may(Verb::See, Kind::Cert, name);
         let visible =
             view.state.workload().all_profiles().filter(|stored| is_visible(stored.name()));
         let profiles = visible.map(|stored| profile(&stored)).collect();

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::access::Rights;
+use coffer_core::access::Permissions;
 use coffer_core::cluster::balancer::Source;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_manager::PROVIDER_TIMEOUT;
@@ -82,8 +82,9 @@ impl RemoteCaller {
     }
 
     fn session(daemon: &Daemon, key: KeyDigest, from: IpAddr) -> Option<Self> {
-        let rights = rights_of(daemon, &key);
-        let identity = rights.identity().filter(|_| rights.require_login_from(from).is_ok())?;
+        let permissions = permissions_of(daemon, &key);
+        let identity =
+            permissions.identity().filter(|_| permissions.require_login_from(from).is_ok())?;
         Some(Self::Session(key, LimitKey::Identity(identity.id)))
     }
 
@@ -101,7 +102,7 @@ impl RemoteCaller {
 
     /// Returns the reason that a key has no valid session.
     pub(super) fn rejection_reason(daemon: &Daemon, key: &KeyDigest, from: IpAddr) -> String {
-        rights_of(daemon, key)
+        permissions_of(daemon, key)
             .require_login_from(from)
             .err()
             .map_or_else(String::new, |refusal| refusal.text)
@@ -119,7 +120,7 @@ impl RemoteCaller {
                 tracing::info!(name, serial, reason, "a Docker API connection was closed");
             }
             Self::Session(key, _) => {
-                while rights_of(daemon, key).require_login().is_ok() {
+                while permissions_of(daemon, key).require_login().is_ok() {
                     sleep(RECHECK_INTERVAL).await;
                 }
                 sleep(CLOSE_GRACE).await;
@@ -140,8 +141,8 @@ impl RemoteCaller {
     }
 }
 
-fn rights_of(daemon: &Daemon, key: &KeyDigest) -> Rights {
-    let Ok(manager) = daemon.manager() else { return Rights::default() };
+fn permissions_of(daemon: &Daemon, key: &KeyDigest) -> Permissions {
+    let Ok(manager) = daemon.manager() else { return Permissions::default() };
     let now = manager.now();
-    manager.consensus().with_state(|state| state.policy().rights_of_key(key, now))
+    manager.consensus().with_state(|state| state.policy().permissions_of_key(key, now))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::access::{RefusalKind, Rights};
+use coffer_core::access::{Permissions, RefusalKind};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_core::name::SecretName;
@@ -41,9 +41,9 @@ impl Manager {
                 return Ok((retried.index, FolderNotices::default()));
             }
 
-            let rights = self.rights(&before, &context);
+            let permissions = self.permissions(&before, &context);
             let mut batch = self.plan_writes(&before, &context, changes)?;
-            batch.steps.extend(self.plan_transfers(&before, &rights, changes)?);
+            batch.steps.extend(self.plan_transfers(&before, &permissions, changes)?);
             let action = Action::Secret(SecretAction::Batch(Box::new(batch)));
             let objects = action.objects();
 
@@ -51,13 +51,13 @@ impl Manager {
             let is_undo = !changes.restored.is_empty();
             if is_undo {
                 self.check_permission(&context, &action).await?;
-                self.protect_from_exposed(&context, &rights, &action)?;
+                self.protect_from_exposed(&context, &permissions, &action)?;
             }
             let context = context.clone().forced_if(context.is_forced || is_undo);
 
             let (index, after) = if changes.is_dry_run {
                 // A dry run takes as much CPU time as the change itself.
-                let slot = self.take_queue_slot(&context, &rights, &action).await;
+                let slot = self.take_queue_slot(&context, &permissions, &action).await;
                 let protected = self.protect_placeholders(&context, &action);
                 let after = self.simulate(&before, &context, action).await;
                 slot.finish();
@@ -72,7 +72,7 @@ impl Manager {
                 }
             };
 
-            let describe = move || describe_change(&rights, &before, &after, &objects);
+            let describe = move || describe_change(&permissions, &before, &after, &objects);
             return Ok((index, blocking_or_never(describe).await));
         }
 
@@ -86,12 +86,12 @@ impl Manager {
         changes: &SecretChanges,
     ) -> Result<Batch, CallError> {
         let class = Class::Secret;
-        let rights = self.rights(state, context);
+        let permissions = self.permissions(state, context);
         let mut expected = BTreeMap::new();
         let mut steps = Vec::new();
 
         for (reference, index) in &changes.removed {
-            let id = rights.find_secret(state, class, reference)?.id;
+            let id = permissions.find_secret(state, class, reference)?.id;
             if *index != 0 {
                 expected.insert(id, *index);
             }
@@ -100,11 +100,11 @@ impl Manager {
 
         for (name, number) in &changes.restored {
             if let Some(seen_index) = changes.seen_index
-                && let Ok(secret) = rights.find_secret(state, class, name)
+                && let Ok(secret) = permissions.find_secret(state, class, name)
             {
                 expected.insert(secret.id, secret.meta.version_index.min(seen_index));
             }
-            steps.push(plan_restore(state, &rights, name, *number)?);
+            steps.push(plan_restore(state, &permissions, name, *number)?);
         }
 
         for draft in &changes.created {
@@ -124,14 +124,15 @@ impl Manager {
     fn plan_transfers(
         &self,
         state: &State,
-        rights: &Rights,
+        permissions: &Permissions,
         changes: &SecretChanges,
     ) -> Result<Vec<Action>, AccessError> {
         let mut steps = Vec::new();
         let mut bytes = 0;
         for (transfer, reference, name) in &changes.transfers {
-            let source =
-                rights.find_source(state, *transfer, reference, name).map_err(CallError::from)?;
+            let source = permissions
+                .find_source(state, *transfer, reference, name)
+                .map_err(CallError::from)?;
             let step = Action::Secret(match transfer {
                 Transfer::Move => SecretAction::Rename(source.id, name.clone()),
                 Transfer::Copy => self.plan_copy(state, source, name.clone())?,
@@ -155,7 +156,7 @@ impl Manager {
 }
 
 fn describe_change(
-    rights: &Rights,
+    permissions: &Permissions,
     before: &State,
     after: &State,
     objects: &[ObjectId],
@@ -164,20 +165,20 @@ fn describe_change(
     let pairs = objects.iter().map(|id| [before.any_value(*id), after.any_value(*id)]);
     let changed = pairs.filter(|[old, new]| old.map(|old| old.meta) != new.map(|new| new.meta));
     let names = changed.flatten().flatten().map(|secret| secret.name.as_str()).collect();
-    let mut notices = rights.folder_notices(after, &names);
-    notices.warnings.splice(..0, rights.folder_losses(before, after, &names));
+    let mut notices = permissions.folder_notices(after, &names);
+    notices.warnings.splice(..0, permissions.folder_losses(before, after, &names));
     notices
 }
 
 fn plan_restore(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     name: &str,
     number: u32,
 ) -> Result<SecretAction, Refusal> {
     let class = Class::Secret;
-    let Ok(secret) = rights.find_secret(state, class, name) else {
-        let ids = rights.find_deleted(state, name, 1)?;
+    let Ok(secret) = permissions.find_secret(state, class, name) else {
+        let ids = permissions.find_deleted(state, name, 1)?;
         let mut trashed = ids.iter().filter_map(|id| state.trash().get(*id));
         if trashed.any(|deleted| deleted.secret.current() != number) {
             let text =

@@ -1,7 +1,7 @@
 //! Changes some fields of a JSON object. The other fields never leave the manager, so the caller
-//! needs only the right to write.
+//! needs only the permission to write.
 
-use coffer_core::access::{RequiredRight, Verb};
+use coffer_core::access::{RequiredPermission, Verb};
 use coffer_core::id::RequestId;
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::secret::fields::{self, FieldsError};
@@ -24,11 +24,12 @@ impl Manager {
     ) -> Result<Changed, AccessError> {
         for _ in 0..SEAL_ATTEMPTS {
             let state = self.read().await?.state;
-            let rights = self.rights(&state, &context);
-            let object =
-                rights.find_secret(&state, class, &patch.reference).map_err(CallError::from)?;
-            let required = RequiredRight::new(Verb::Write, class, object.name.shared());
-            rights.require(&required).map_err(|denied| CallError::Refused(denied.into()))?;
+            let permissions = self.permissions(&state, &context);
+            let object = permissions
+                .find_secret(&state, class, &patch.reference)
+                .map_err(CallError::from)?;
+            let required = RequiredPermission::new(Verb::Write, class, object.name.shared());
+            permissions.require(&required).map_err(|denied| CallError::Refused(denied.into()))?;
             if patch.expected.is_none() {
                 state.check_unconditional_write(class, object).map_err(CallError::from)?;
             }
@@ -58,7 +59,7 @@ impl Manager {
         Err(CallError::from(Refusal::NumberTaken).into())
     }
 
-    /// Returns an object's current value with a merge patch applied. It does not check rights.
+    /// Returns an object's current value with a merge patch applied. It does not check permissions.
     pub fn apply_patch(
         &self,
         class: Class,

@@ -39,8 +39,8 @@ impl Manager {
         name: SecretName,
     ) -> Result<Changed, AccessError> {
         let state = self.read().await?.state;
-        let rights = self.rights(&state, &context);
-        let source = rights.find_source(&state, Transfer::Copy, reference, &name);
+        let permissions = self.permissions(&state, &context);
+        let source = permissions.find_source(&state, Transfer::Copy, reference, &name);
         let source = source.map_err(CallError::from)?;
         for _ in 0..SEAL_ATTEMPTS {
             let action = self.plan_copy(&state, source, name.clone())?;

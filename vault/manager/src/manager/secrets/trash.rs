@@ -13,10 +13,10 @@ impl Manager {
         references: &[String],
     ) -> Result<Changed, CallError> {
         let state = self.read().await?.state;
-        let rights = self.rights(&state, &context);
+        let permissions = self.permissions(&state, &context);
         let mut ids = Vec::new();
         for reference in references {
-            ids.extend(rights.find_deleted(&state, reference, 1)?);
+            ids.extend(permissions.find_deleted(&state, reference, 1)?);
         }
         let change = TrashChange { ids, seen: state.index(), step: TrashStep::Undelete };
         drop(state);
@@ -31,9 +31,9 @@ impl Manager {
         reference: &str,
     ) -> Result<(Changed, usize), CallError> {
         let state = self.read().await?.state;
-        let rights = self.rights(&state, &context);
-        let deleted = rights.find_deleted(&state, reference, usize::MAX).unwrap_or_default();
-        let live = rights.find_to_purge(&state, reference)?;
+        let permissions = self.permissions(&state, &context);
+        let deleted = permissions.find_deleted(&state, reference, usize::MAX).unwrap_or_default();
+        let live = permissions.find_to_purge(&state, reference)?;
         let seen = state.index();
         drop(state);
         if let Some(id) = live {

@@ -57,8 +57,9 @@ impl Manager {
                 Err(_) => spec.clone(),
             };
             let (id, secret) = self.seal_workload_key(&state, &bytes);
-            let rights = self.rights(&state, context);
-            let key = Box::new(ExternalKey::new(id, spec, &rights, self.wall_time(), ttl_secs)?);
+            let permissions = self.permissions(&state, context);
+            let key =
+                Box::new(ExternalKey::new(id, spec, &permissions, self.wall_time(), ttl_secs)?);
             let action = AcmeAction::CreateKey { key, secret, salt: new_id() };
             self.act_for(context.clone(), Action::Acme(action)).await?;
             Ok(id)

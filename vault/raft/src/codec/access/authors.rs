@@ -1,4 +1,4 @@
-//! Encoding of the authors of credentials and rights, of pinned teams, and of former logins.
+//! Encoding of the authors of credentials and permissions, of pinned teams, and of former logins.
 
 use coffer_core::access::{
     Author, Binding, CodeDigest, Credential, Delegation, FOREVER, FormerLogin, Policy, TokenDigest,

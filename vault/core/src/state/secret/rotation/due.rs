@@ -128,7 +128,7 @@ impl<'a> Round<'a> {
             && !state.may_schedule(author, secret, schedule, *now)
         {
             return Some(format!(
-                "{author} set the schedule, but no longer has the rights that it needs. To take it over: {}",
+                "{author} set the schedule, but no longer has the permissions that it needs. To take it over: {}",
                 resume()
             ));
         }

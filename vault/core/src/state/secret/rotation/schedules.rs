@@ -1,7 +1,7 @@
-//! Sets and removes schedules, starts and cancels rounds, and checks the rights for these.
+//! Sets and removes schedules, starts and cancels rounds, and checks the permissions for these.
 
 use super::{add_secs, invalid};
-use crate::access::{Approver, Kind, RequiredRight, Verb};
+use crate::access::{Approver, Kind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::secret::fields::FieldName;
 use crate::secret::rotation::{
@@ -230,50 +230,54 @@ impl State {
     pub(in crate::state) fn needs_of_rotation(
         &self,
         action: &RotationAction,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         let RotationAction::Change(id, change) = action else {
-            return vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)];
+            return vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)];
         };
         let Some(secret) = self.secrets().get(*id) else { return Vec::new() };
         match change {
-            RotationChange::Set(schedule) => self.required_rights_for_schedule(secret, schedule),
+            RotationChange::Set(schedule) => {
+                self.required_permissions_for_schedule(secret, schedule)
+            }
             // The schedule's author has already allowed everything that a running round does.
             RotationChange::Force if self.round_waits_for(secret).is_some() => {
                 self.needs_to_update(Class::Secret, secret.id)
             }
-            RotationChange::Start | RotationChange::Force => self.required_rights_for_round(
+            RotationChange::Start | RotationChange::Force => self.required_permissions_for_round(
                 secret,
                 secret.rotation().map(|rotation| &rotation.schedule),
             ),
             RotationChange::Remove | RotationChange::Cancel => {
-                self.required_rights_for_round(secret, None)
+                self.required_permissions_for_round(secret, None)
             }
         }
     }
 
-    /// Returns the rights needed to perform a round manually: write and destroy versions, and run
+    /// Returns the permissions needed to perform a round manually: write and destroy versions, and run
     /// the schedule's job.
-    fn required_rights_for_round(
+    fn required_permissions_for_round(
         &self,
         secret: &Secret,
         schedule: Option<&Schedule>,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         let mut needs = self.needs_to_update(Class::Secret, secret.id);
         needs.extend(self.need_on_value(Verb::Remove, Class::Secret, secret.id));
         let job = schedule.and_then(|schedule| schedule.job.as_ref());
-        needs.extend(job.map(|job| RequiredRight::new(Verb::Write, Kind::Service, job.as_str())));
+        needs.extend(
+            job.map(|job| RequiredPermission::new(Verb::Write, Kind::Service, job.as_str())),
+        );
         needs
     }
 
-    fn required_rights_for_schedule(
+    fn required_permissions_for_schedule(
         &self,
         secret: &Secret,
         schedule: &Schedule,
-    ) -> Vec<RequiredRight> {
-        let mut needs = self.required_rights_for_round(secret, Some(schedule));
+    ) -> Vec<RequiredPermission> {
+        let mut needs = self.required_permissions_for_round(secret, Some(schedule));
         if schedule.every_secs < TENANT_INTERVAL_SECS_MIN {
             let purpose = "rotate more often than once an hour: that needs an admin over '*'";
-            needs.push(RequiredRight::on_all(Verb::Write, Kind::Cluster).with_action(purpose));
+            needs.push(RequiredPermission::on_all(Verb::Write, Kind::Cluster).with_action(purpose));
         }
         needs
     }
@@ -285,10 +289,10 @@ impl State {
         schedule: &Schedule,
         now: Timestamp,
     ) -> bool {
-        let rights = self.policy.rights_of_approver(Some(author), now);
-        self.required_rights_for_schedule(secret, schedule)
+        let permissions = self.policy.permissions_of_approver(Some(author), now);
+        self.required_permissions_for_schedule(secret, schedule)
             .iter()
-            .all(|need| rights.binding_for(need).is_some())
+            .all(|need| permissions.binding_for(need).is_some())
     }
 }
 

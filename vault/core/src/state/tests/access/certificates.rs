@@ -170,7 +170,7 @@ impl World {
 }
 
 #[test]
-fn certificates_need_rights_on_profile_and_service() {
+fn certificates_need_permissions_on_profile_and_service() {
     let mut world = World::with_ca();
     let bank_record = world.sign(manual_request("bank-tls", None, "bank.test"));
     world.apply_as_root([

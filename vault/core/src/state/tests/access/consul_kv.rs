@@ -58,7 +58,7 @@ fn growth_of_keys_is_predicted_exactly() {
 }
 
 #[test]
-fn recursive_delete_needs_the_right_over_its_prefix() {
+fn recursive_delete_needs_the_permission_over_its_prefix() {
     let world = World::with_bindings(&["dev deployer consul/shop/*", "one deployer consul/shop"]);
     for (session, prefix, is_allowed) in
         [("dev", "shop/", true), ("dev", "shop", false), ("dev", "", false), ("one", "shop", false)]
@@ -80,7 +80,7 @@ fn listings_and_recursive_deletes_are_bounded() {
     world.apply_as_root((0..=BATCH_MAX).map(key).map(put));
     let path = KeyPrefix::parse("0000").unwrap().path();
     let list =
-        |verb| world.state.list_keys(&Rights::root(), verb, &path, "").map(|keys| keys.len());
+        |verb| world.state.list_keys(&Permissions::root(), verb, &path, "").map(|keys| keys.len());
     assert!(list(Verb::See) == Ok(10) && list(Verb::Read).is_err());
     assert!(world.apply(None, delete_tree("")).is_err());
     world.apply_as_root([delete_tree("0")]);

@@ -248,7 +248,7 @@ fn node_is_exposed_to_the_versions_it_was_sent() {
     assert_eq!(world.assigned("web"), [Some(2)]);
     world.in_turn([Action::Node(NodeAction::Remove(worker(), true))]);
     assert_eq!(world.exposed(&Subject::Node(worker())), ["shop-db [2, 3]"]);
-    assert!(world.state.exposure_facts(&Rights::root(), world.now).note().is_some());
+    assert!(world.state.exposure_facts(&Permissions::root(), world.now).note().is_some());
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn case_stops_tokens_and_invitations_and_distrusts_logins() {
     }
     world.in_turn([open_case(person("boss"))]);
     for session in ["boss", "token"] {
-        world.rights(session).require_login().unwrap_err();
+        world.permissions(session).require_login().unwrap_err();
     }
     world.apply(None, log_in("later", "later", Some("later"))).unwrap_err();
     assert!(world.state.tokens.iter().all(|token| token.revoked_at.is_some()));
@@ -311,7 +311,7 @@ fn case_stops_tokens_and_invitations_and_distrusts_logins() {
         assert!(world.error_for("puppet", action).contains("your access came from boss"));
     }
     world.in_turn([Action::Case(CaseAction::Remove(1))]);
-    world.rights("token").require_login().unwrap();
+    world.permissions("token").require_login().unwrap();
 }
 
 #[test]
@@ -326,7 +326,7 @@ fn item_closes_only_by_a_decision_and_can_reopen() {
     world.in_turn([purge("shop-key"), settle("shop-db", false)]);
     assert_eq!(world.item_state("shop-key"), ItemState::Replaced);
     for action in [roll_back("shop-db"), world.writing("shop-db", "one")] {
-        world.state.refuse_exposed(&Rights::root(), &action).unwrap_err();
+        world.state.refuse_exposed(&Permissions::root(), &action).unwrap_err();
         let mut forced = world.clone();
         forced.in_turn([action]);
         assert_eq!(forced.item_state("shop-db"), ItemState::Exposed);
@@ -373,7 +373,7 @@ fn lead_cannot_use_a_case_to_test_guesses() {
     world.store("shop-db", r#"{"kept":"one"}"#);
     world.lend("bob reader *");
     world.in_turn([open_case(person("bob"))]);
-    let lead = world.rights("lead");
+    let lead = world.permissions("lead");
     let views = ["a guessable password", "a wrong guess"].map(|guess| {
         let mut world = world.clone();
         world.store("shop-db", &format!(r#"{{"guess":"{guess}","kept":"one"}}"#));
@@ -434,7 +434,7 @@ fn tenant_blurs_only_its_own_bounded_history() {
     world.store("shop-db", "two");
     assert_eq!(world.exposed(&person("bob")), ["bank-db [1]", "shop-db [1]?", "shop-key [1]?"]);
     assert_eq!(world.exposed(&Subject::Node(worker())), ["bank-db [1]?"]);
-    // One merged link each for Bob's rights, the lead's gifts, the placement and the grant.
+    // One merged link each for Bob's permissions, the lead's gifts, the placement and the grant.
     for ledger in world.state.exposure.links.ledgers.values() {
         assert!(ledger.exact.len() <= LEDGER_LINKS_MAX && ledger.merged.len() <= 4);
     }
@@ -719,7 +719,8 @@ fn only_a_long_field_needs_force_to_return() {
         (r#"{"key":"the second key","level":"info"}"#, true),
         (r#"{"key":"the first key","level":"debug"}"#, false),
     ] {
-        let result = world.state.refuse_exposed(&Rights::root(), &world.writing("shop-db", value));
+        let result =
+            world.state.refuse_exposed(&Permissions::root(), &world.writing("shop-db", value));
         assert_eq!(result.is_ok(), is_allowed, "{value}");
     }
 }

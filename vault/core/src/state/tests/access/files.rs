@@ -8,8 +8,9 @@ use crate::limits::{PLAN_CHANGES_MAX, POLICY_FILE_BYTES_MAX};
 impl World {
     /// Exports the policy as seen by a session, or by root if there is none.
     pub(super) fn export(&self, session: Option<&str>) -> String {
-        let rights = session.map_or_else(Rights::root, |session| self.rights(session));
-        let (scope, lines) = self.state.export_policy(&rights, Vec::new(), self.now).unwrap();
+        let permissions =
+            session.map_or_else(Permissions::root, |session| self.permissions(session));
+        let (scope, lines) = self.state.export_policy(&permissions, Vec::new(), self.now).unwrap();
         let all_lines = scope.iter().map(|names| format!("scope {names}")).chain(lines);
         all_lines.map(|line| line + "\n").collect()
     }
@@ -170,7 +171,7 @@ fn team_lead_can_apply_policy_only_within_their_scope() {
 }
 
 #[test]
-fn batch_is_atomic_and_checked_against_initial_rights() {
+fn batch_is_atomic_and_checked_against_initial_permissions() {
     let mut world = shop();
     let handover = "scope shop-*\ngrant dev admin shop-*\n";
     assert!(
@@ -271,7 +272,7 @@ fn file_adds_changes_and_removes_issuers() {
 }
 
 #[test]
-fn plan_lists_affected_objects_and_omits_existing_rights() {
+fn plan_lists_affected_objects_and_omits_existing_permissions() {
     let world = shop();
     let file = world.export(Some("lead")) + "grant app reader shop-*\ngrant dev reader shop-*\n";
     let effects = world.plan(Some("lead"), &file).unwrap().effects.listed;
@@ -298,7 +299,7 @@ fn plan_too_large_for_audit_log_is_rejected() {
 }
 
 #[test]
-fn plan_warns_about_rights_of_a_new_login() {
+fn plan_warns_about_permissions_of_a_new_login() {
     let world = shop();
     let login = format!("login boss ssh {}", Fingerprint(bytes_of("another")));
     let plan = world.plan(None, &format!("{login}\n{}", world.export(None))).unwrap();

@@ -216,7 +216,7 @@ fn write_is_rejected_during_a_canary() {
 }
 
 #[test]
-fn each_action_needs_its_right_when_applied() {
+fn each_action_needs_its_permission_when_applied() {
     let world = World::with_versions(1);
     let marks = [Mark::Delete, Mark::Undelete, Mark::Destroy].map(|mark| world.mark(mark, 1));
     let others = [
@@ -254,7 +254,7 @@ fn folders_list_one_level_of_visible_keys() {
     let keys = |session, folder, after, limit| {
         world
             .state
-            .keys(&world.rights(session), &Folder::parse(folder).unwrap(), after, limit)
+            .keys(&world.permissions(session), &Folder::parse(folder).unwrap(), after, limit)
             .join(" ")
     };
     assert_eq!(keys("boss", "s", "", 9), "a b b-c b/ c c/");
@@ -265,10 +265,10 @@ fn folders_list_one_level_of_visible_keys() {
     assert_eq!(keys("app", "s/b", "", 9), "x/ y");
     assert_eq!(keys("app", "coffer", "", 9), "a-1");
     for hidden in ["t", "a-1", "s/c", "none"] {
-        assert!(world.rights("app").require_within(&Folder::parse(hidden).unwrap()).is_err());
+        assert!(world.permissions("app").require_within(&Folder::parse(hidden).unwrap()).is_err());
     }
     let mounts = |session| {
-        let names = world.state.visible_mounts(&world.rights(session)).unwrap();
+        let names = world.state.visible_mounts(&world.permissions(session)).unwrap();
         names.iter().map(MountName::as_str).collect::<Vec<_>>().join(" ")
     };
     assert_eq!([mounts("boss"), mounts("app")], ["a-1 coffer s secret t", "coffer s"]);
@@ -297,7 +297,7 @@ fn import_respects_numbers_grants_and_mount_rules() {
     assert!(
         world
             .state
-            .required_rights(&destroyed, world.now)
+            .required_permissions(&destroyed, world.now)
             .iter()
             .any(|need| need.verb == Verb::Remove)
     );

@@ -7,7 +7,7 @@ use crate::limits::{IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS};
 use crate::state::command::ClusterAction;
 
 pub(super) fn is_logged_in(world: &World, session: &str) -> bool {
-    world.rights(session).require_login().is_ok()
+    world.permissions(session).require_login().is_ok()
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn ssh_keys_and_sessions_cannot_change_owner() {
     world.apply_as_root([invite("eve", "code")]);
     assert!(world.apply_as("e", log_in("e", "alice", Some("code"))).is_err());
     assert!(world.apply_as("alice", log_in("alice", "eve", Some("code"))).is_err());
-    assert_eq!(world.rights("alice").identity().unwrap().name, subject("alice"));
+    assert_eq!(world.permissions("alice").identity().unwrap().name, subject("alice"));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn session_ends_on_logout_revocation_or_expiry() {
 }
 
 #[test]
-fn suspension_blocks_login_and_socket_group_rights() {
+fn suspension_blocks_login_and_socket_group_permissions() {
     let mut world = World::with_bindings(&["bob"]);
     let node = NodeId::from_entropy(entropy(2));
     let user = |node| {

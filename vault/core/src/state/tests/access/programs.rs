@@ -103,7 +103,10 @@ fn pipeline_session_ends_on_logout_revocation_or_expiry() {
     }
     let mut world = world_with_bindings(&[]);
     world.apply_as_root([job("job")]);
-    assert_eq!(world.rights("job").session().unwrap().until, world.now.plus(PROGRAM_SESSION_NS));
+    assert_eq!(
+        world.permissions("job").session().unwrap().until,
+        world.now.plus(PROGRAM_SESSION_NS)
+    );
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn token_works_from_its_networks_until_expired_or_removed() {
         token_login("b", "long", "10.0.0.1"),
     ]);
     let allows_from =
-        |address: &str| world.rights("b").require_login_from(address.parse().unwrap()).is_ok();
+        |address: &str| world.permissions("b").require_login_from(address.parse().unwrap()).is_ok();
     assert!(allows_from("10.9.9.9") && !allows_from("11.0.0.1"));
     assert!(world.apply(None, token("ci", "third", HOUR)).is_err());
     world.now = Timestamp::from_nanos(HOUR / 2);
@@ -234,7 +237,7 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
     world.apply_as_root([grant_role("corp:Ops developer *", FOREVER), invite("alice", "code")]);
     assert!(world.apply_as("n", newcomer("n", "corp:ops")).is_err());
     world.apply_as_root([newcomer("n", "corp:Ops")]);
-    assert_eq!(world.rights("n").session().unwrap().until, world.now.plus(SESSION_NS));
+    assert_eq!(world.permissions("n").session().unwrap().until, world.now.plus(SESSION_NS));
     assert_eq!(world.apply_as("n", secret("a")), Ok(()));
     world.apply_as_root([jwt_login("later", "jwt corp sub=n", |_| {})]);
     assert!(
@@ -247,7 +250,7 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
         })
     };
     world.apply_as_root([invited("a")]);
-    assert_eq!(world.rights("a").identity().unwrap().name, subject("alice"));
+    assert_eq!(world.permissions("a").identity().unwrap().name, subject("alice"));
     assert!(world.apply_as("thief", invited("thief")).is_err());
     world.apply_as_root([unset(corp(), true), set(corp())]);
     assert!(!is_logged_in(&world, "n") && world.state.policy().provider_groups().next().is_none());

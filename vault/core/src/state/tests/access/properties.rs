@@ -7,7 +7,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::requests::{close_request, open_request};
 use super::*;
-use crate::access::{Batch, PolicyFile, RequiredRight, Verdict as Closed};
+use crate::access::{Batch, PolicyFile, RequiredPermission, Verdict as Closed};
 use crate::name::Folded;
 use crate::state::command::{SecretAction, ServiceAction};
 
@@ -78,10 +78,10 @@ impl std::fmt::Debug for World {
 }
 
 /// Returns everything that a session should be allowed to do, now and after each expiry time. This
-/// is a reference implementation that does not use `Rights`.
+/// is a reference implementation that does not use `Permissions`.
 fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static str)> {
-    let rights = world.rights(session);
-    let Some(identity) = rights.identity().filter(|identity| !identity.is_suspended) else {
+    let permissions = world.permissions(session);
+    let Some(identity) = permissions.identity().filter(|identity| !identity.is_suspended) else {
         return Vec::new();
     };
     let applies = |binding: &&Binding| {
@@ -115,14 +115,14 @@ fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static 
 }
 
 fn access_queries() -> impl Iterator<Item = (Verb, Of, &'static str)> {
-    let rights = [
+    let permissions = [
         (Verb::See, Of::Secret),
         (Verb::Read, Of::Secret),
         (Verb::Use, Of::Secret),
         (Verb::Write, Of::Access),
     ];
     let named_questions =
-        rights.into_iter().flat_map(|(verb, kind)| SECRETS.map(|name| (verb, kind, name)));
+        permissions.into_iter().flat_map(|(verb, kind)| SECRETS.map(|name| (verb, kind, name)));
     named_questions.chain([(Verb::See, Of::Node, ""), (Verb::Write, Of::Cluster, "")])
 }
 
@@ -157,7 +157,7 @@ impl World {
     ) -> Result<(), Refusal> {
         let name = |world: &Self, session: &str| {
             world
-                .rights(session)
+                .permissions(session)
                 .identity()
                 .map_or_else(|| "nobody".to_owned(), |identity| identity.name.to_string())
         };
@@ -195,18 +195,18 @@ impl World {
     }
 }
 
-/// Checks that Ann and Ben gain no rights by colluding, even if they log in with every invitation
+/// Checks that Ann and Ben gain no permissions by colluding, even if they log in with every invitation
 /// that they create.
 fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), String> {
     let history = prop::collection::vec((any::<prop::sample::Index>(), attempts), 1..12);
     check(bug, (world(), history), |(mut world, history)| {
         let mut sessions = vec!["ann".to_owned(), "ben".to_owned()];
-        let all_rights = |world: &World, sessions: &[String]| {
+        let all_permissions = |world: &World, sessions: &[String]| {
             sessions.iter().flat_map(|session| expected(world, session)).collect::<Vec<_>>()
         };
         // Invalidate root's invitations, which the two users would not know.
         world.apply_as_root([invite("nobody", "stolen"), invite("nobody", "nobody")]);
-        let before = all_rights(&world, &sessions);
+        let before = all_permissions(&world, &sessions);
         for (session_index, attempt) in history {
             if world.attempt(session_index.get::<String>(&sessions), &sessions, attempt).is_ok() {
                 let new = format!("new-{}", sessions.len());
@@ -215,8 +215,9 @@ fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Re
                 );
             }
         }
-        let gained =
-            all_rights(&world, &sessions).into_iter().find(|right| !before.contains(right));
+        let gained = all_permissions(&world, &sessions)
+            .into_iter()
+            .find(|permission| !before.contains(permission));
         prop_assert_eq!(gained, None);
         Ok(())
     })
@@ -226,13 +227,20 @@ fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Re
 /// agree.
 fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
     check(bug, world(), |world| {
-        let rights = world.rights("ann");
+        let permissions = world.permissions("ann");
         let expected = expected(&world, "ann");
         for (verb, kind, name) in access_queries() {
             let is_allowed = expected.contains(&(world.now, verb, kind, name));
-            prop_assert_eq!(rights.may(verb, kind, name), is_allowed, "{} {}/{}", verb, kind, name);
             prop_assert_eq!(
-                rights.binding_for(&RequiredRight::new(verb, kind, name)).is_some(),
+                permissions.may(verb, kind, name),
+                is_allowed,
+                "{} {}/{}",
+                verb,
+                kind,
+                name
+            );
+            prop_assert_eq!(
+                permissions.binding_for(&RequiredPermission::new(verb, kind, name)).is_some(),
                 is_allowed
             );
             if verb == Verb::Read {
@@ -259,22 +267,27 @@ fn check_use_required(bug: Option<Bug>) -> Result<(), String> {
             with(spec_with_secrets(service, &secrets), |task| task.command = vec!["leak".into()]);
         let before = &world.state.services().get(id_of(service)).unwrap().spec.task.grants;
         let mut grants = before.iter().chain(&spec.task.grants);
-        let may_use =
-            grants.all(|grant| world.rights("ann").may(Verb::Use, Of::Secret, grant.name.as_str()));
+        let may_use = grants
+            .all(|grant| world.permissions("ann").may(Verb::Use, Of::Secret, grant.name.as_str()));
         prop_assert!(may_use || !world.error_for("ann", update(spec.clone())).is_empty());
         Ok(())
     })
 }
 
-/// Checks that a command that the API authorized is rejected if the right is revoked before it is
+/// Checks that a command that the API authorized is rejected if the permission is revoked before it is
 /// applied.
 fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
     check(bug, (world(), select(&SECRETS[..])), |(mut world, name)| {
         let read = Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
-        while let Some(binding) =
-            world.rights("ann").binding_for(&RequiredRight::new(Verb::Read, Of::Secret, name))
-        {
-            prop_assert_eq!(world.state.authorize(&world.rights("ann"), &read, world.now), Ok(()));
+        while let Some(binding) = world.permissions("ann").binding_for(&RequiredPermission::new(
+            Verb::Read,
+            Of::Secret,
+            name,
+        )) {
+            prop_assert_eq!(
+                world.state.authorize(&world.permissions("ann"), &read, world.now),
+                Ok(())
+            );
             world.apply_as_root([Action::Access(PolicyChange::Revoke(binding.clone()))]);
         }
         prop_assert!(world.apply_as("ann", read).is_err());
@@ -301,7 +314,7 @@ pub(super) fn check<S: Strategy>(
 }
 
 #[test]
-fn colluding_users_cannot_gain_new_rights() {
+fn colluding_users_cannot_gain_new_permissions() {
     let mixed = prop_oneof![2 => single_attempts(), 1 => requests(), 1 => batches()];
     assert_eq!(check_no_escalation(None, mixed.boxed()), Ok(()));
     for (strategy, attempts) in
@@ -335,7 +348,7 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
                 world
                     .state
                     .policy()
-                    .rights_of_subject(&subject("ann"), world.now)
+                    .permissions_of_subject(&subject("ann"), world.now)
                     .may(verb, kind, name)
             };
             let matches = |is_gain, index: usize| {
@@ -382,9 +395,9 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
 fn policy_file_assertions_agree_with_the_cluster() {
     let verdict = check(None, world(), |mut world| {
         world.apply_as_root([change("ann", |change| change.is_suspended = Some(false))]);
-        let rights = world.state.policy().rights_of_subject(&subject("ann"), world.now);
+        let permissions = world.state.policy().permissions_of_subject(&subject("ann"), world.now);
         let line = |is_true: bool, (verb, kind, name): (Verb, Of, &str)| {
-            let word = if rights.may(verb, kind, name) == is_true { "can" } else { "cannot" };
+            let word = if permissions.may(verb, kind, name) == is_true { "can" } else { "cannot" };
             format!("{word} ann {verb} {}", format!("{kind}/{name}").trim_end_matches('/'))
         };
         let lines = |is_true: bool| {
@@ -412,9 +425,9 @@ fn changing_a_service_requires_use_of_its_secrets() {
 }
 
 #[test]
-fn command_fails_if_right_is_revoked_before_apply() {
+fn command_fails_if_permission_is_revoked_before_apply() {
     assert_eq!(check_revocation(None), Ok(()));
-    assert!(check_revocation(Some(Bug::RightsNotRecheckedAtApply)).is_err());
+    assert!(check_revocation(Some(Bug::PermissionsNotRecheckedAtApply)).is_err());
 }
 
 #[test]
@@ -426,7 +439,7 @@ fn bindings_are_additive_and_order_independent() {
     let verdict = check(None, (world(), permanent), |(world, extra)| {
         let decisions = |world: &World| {
             access_queries()
-                .map(|(verb, kind, name)| world.rights("ann").may(verb, kind, name))
+                .map(|(verb, kind, name)| world.permissions("ann").may(verb, kind, name))
                 .collect::<Vec<_>>()
         };
         let granted = |bindings: Vec<&Binding>| {
@@ -449,18 +462,19 @@ fn bindings_are_additive_and_order_independent() {
 #[test]
 fn lists_and_lookups_treat_hidden_objects_as_missing() {
     let verdict = check(None, world(), |world| {
-        let rights = world.rights("ann");
+        let permissions = world.permissions("ann");
         let state = &world.state;
         let mut without_hidden = world.clone();
         without_hidden.apply_as_root(
             SERVICES_HERE.map(|name| Action::Service(ServiceAction::Remove(id_of(name).into()))),
         );
-        let hidden = SECRETS.into_iter().filter(|name| !rights.may(Verb::See, Of::Secret, name));
+        let hidden =
+            SECRETS.into_iter().filter(|name| !permissions.may(Verb::See, Of::Secret, name));
         without_hidden.apply_as_root(
             hidden.map(|name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)))),
         );
         for after in SECRETS.into_iter().chain(["", "a-", "zz"]).map(Folded::of) {
-            let listed = rights.list(Of::Secret, state.secrets(), Some(&after));
+            let listed = permissions.list(Of::Secret, state.secrets(), Some(&after));
             prop_assert!(
                 listed.eq(without_hidden.state.secrets().page(Some(&after), usize::MAX)),
                 "after {}",
@@ -471,7 +485,7 @@ fn lists_and_lookups_treat_hidden_objects_as_missing() {
         let prefixes = ids.iter().flat_map(|id| [1, 2, 4, 25].map(|length| id.split_at(length).0));
         for reference in prefixes.chain(SECRETS) {
             let [actual, expected] = [state, &without_hidden.state]
-                .map(|state| rights.find_secret(state, Class::Secret, reference));
+                .map(|state| permissions.find_secret(state, Class::Secret, reference));
             prop_assert_eq!(actual, expected);
         }
         Ok(())

@@ -43,11 +43,11 @@ fn assert_refusal(refusal: &str, expected: &str) {
 #[test]
 fn approval_grants_the_requested_role_once_starting_now() {
     let mut world = world_with_open_request();
-    let can_read = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
+    let can_read = |world: &World| world.permissions("ci").may(Verb::Read, Of::Secret, "shop-db");
     world.now = world.later(3_000);
     assert!(!can_read(&world));
     let attribution =
-        world.state.attribute(&world.rights("lead"), &approve_request("lead")).unwrap();
+        world.state.attribute(&world.permissions("lead"), &approve_request("lead")).unwrap();
     let detail = format!("request {} approved: ci reader 'shop-*' --for 10m", id_of("r"));
     assert_eq!((attribution.detail, attribution.note.as_str()), (detail, "incident 7"));
     world.apply_as("lead", approve_request("lead")).unwrap();
@@ -85,7 +85,7 @@ fn only_authorized_callers_can_close_a_request() {
         );
     }
     let count_visible = |session| {
-        world.state.policy().requests_for(&world.rights(session), None, world.now).count()
+        world.state.policy().requests_for(&world.permissions(session), None, world.now).count()
     };
     assert_eq!(["ci", "lead", "audit", "dev", "ops"].map(count_visible), [1, 1, 1, 0, 0]);
 }

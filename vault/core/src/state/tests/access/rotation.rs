@@ -1,4 +1,4 @@
-//! Tests of the steps of scheduled rotations, and of the rights that schedules need.
+//! Tests of the steps of scheduled rotations, and of the permissions that schedules need.
 
 use super::exposure::{adopt, open_case, person};
 use super::*;
@@ -233,7 +233,7 @@ fn failed_canary_halts_until_an_operator_decides() {
 }
 
 #[test]
-fn schedule_needs_rights_and_a_suitable_job() {
+fn schedule_needs_permissions_and_a_suitable_job() {
     let mut world = shop();
     let no_standby = ServiceSpec {
         mode: Mode::ReplicatedJob,
@@ -291,7 +291,7 @@ fn schedules_per_author_are_limited() {
 }
 
 #[test]
-fn round_stops_when_its_author_loses_rights() {
+fn round_stops_when_its_author_loses_permissions() {
     let mut world = world_with_due_round(daily("shop-job"));
     world.take_steps();
     world.apply_as_root([revoke_role("dev developer shop-*")]);

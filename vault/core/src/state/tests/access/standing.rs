@@ -1,4 +1,4 @@
-//! Tests that an approval ends with its approver's right, and that a case ends every credential.
+//! Tests that an approval ends with its approver's permission, and that a case ends every credential.
 
 use super::exposure::{adopt, open_case, person};
 use super::logins::is_logged_in;
@@ -213,7 +213,8 @@ fn renamed_node_cannot_pass_its_name_to_a_decoy() {
     }
 
     assert!(matches!(world.state.find_node(&name), Err(Refusal::AmbiguousNode { .. })));
-    let error = Rights::root().find_subject(&world.state, &format!("node:{name}")).unwrap_err();
+    let error =
+        Permissions::root().find_subject(&world.state, &format!("node:{name}")).unwrap_err();
     assert!(error.to_string().contains("ambiguous"), "{error}");
 }
 

@@ -1,4 +1,4 @@
-//! Tests that a team cannot exhaust shared resources, or keep acting on a right that it has lost.
+//! Tests that a team cannot exhaust shared resources, or keep acting on a permission that it has lost.
 
 use super::*;
 use crate::health::capacity::full_limits;
@@ -8,7 +8,7 @@ use crate::state::command::growth::{CapacityError, Growth};
 use crate::state::command::{SecretAction, ServiceAction};
 
 #[test]
-fn automatic_rollback_requires_the_authors_rights() {
+fn automatic_rollback_requires_the_authors_permissions() {
     for (is_revoked, expected) in [(false, "shop-db"), (true, "shop-key")] {
         let mut world = shop();
         let id = id_of("shop-web");
@@ -39,7 +39,7 @@ fn quota_uses_broadest_prefix_and_counts_pending_changes() {
     world.apply_as("lead", grant_role("sub developer shop-a-*", FOREVER)).unwrap();
     let action = create(ServiceSpec { replicas: 5, ..spec_with_secrets("shop-a-web", &[]) });
     let prefixes =
-        |session| world.state.charged_prefixes(&world.rights(session), &action, world.now);
+        |session| world.state.charged_prefixes(&world.permissions(session), &action, world.now);
     assert_eq!(prefixes("boss"), []);
     let [prefix] = &prefixes("sub")[..] else { panic!("expected exactly one charged prefix") };
     let growth = world.state.growth(&action);

@@ -112,9 +112,9 @@ fn setting_back_restores_only_credentials_from_before_the_jump() {
             ["dev", "during", "left"].map(|key| is_logged_in(&world, key)),
             [true, true, false]
         );
-        assert!(world.rights("during").may(Verb::Read, Of::Secret, "bank-db"));
+        assert!(world.permissions("during").may(Verb::Read, Of::Secret, "bank-db"));
         world.now = world.later(HOUR);
-        assert!(!world.rights("during").may(Verb::Read, Of::Secret, "bank-db"));
+        assert!(!world.permissions("during").may(Verb::Read, Of::Secret, "bank-db"));
         for (days, expected) in
             [(29, [true, true]), (30, [true, false]), (89, [true, false]), (90, [false, false])]
         {

@@ -33,7 +33,7 @@ pub(super) fn with_deleted(names: &[&str]) -> World {
 }
 
 #[test]
-fn undelete_purge_move_and_copy_check_every_right() {
+fn undelete_purge_move_and_copy_check_every_permission() {
     let mut world = with_deleted(&["shop-old", "bank-old"]);
     let extra = ["app developer own-*", "ci developer own-*", "ops developer own-*"];
     let ops_bindings = ["ops reader shop-*", "ops deployer shop-*"];

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::name::Folded;
@@ -27,13 +27,13 @@ pub(super) struct NameResolver {
     silent: Vec<AuditNode>,
 }
 
-pub(super) fn rights(nodes: &AuditFetcher, state: &State) -> Rights {
-    nodes.reader.as_ref().map_or_default(|reader| reader.rights_in(state))
+pub(super) fn permissions(nodes: &AuditFetcher, state: &State) -> Permissions {
+    nodes.reader.as_ref().map_or_default(|reader| reader.permissions_in(state))
 }
 
-fn may_see(rights: &Rights, object: &v1::AuditObject) -> bool {
+fn may_see(permissions: &Permissions, object: &v1::AuditObject) -> bool {
     let kind = if object.kind == "volume" { Ok(Kind::Service) } else { Kind::parse(&object.kind) };
-    kind.is_ok_and(|kind| rights.may(Verb::See, kind, &object.name))
+    kind.is_ok_and(|kind| permissions.may(Verb::See, kind, &object.name))
 }
 
 fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
@@ -59,8 +59,8 @@ impl NameResolver {
                 .chain(hosts)
                 .filter_map(|id| existing_object(&state, id.as_str())),
         );
-        let rights = rights(nodes, &state);
-        objects.retain(|object| may_see(&rights, object));
+        let permissions = permissions(nodes, &state);
+        objects.retain(|object| may_see(&permissions, object));
         objects
     }
 
@@ -73,7 +73,7 @@ impl NameResolver {
         let mut objects: Vec<_> =
             record.objects.iter_mut().chain(service).chain([&mut host]).collect();
 
-        let rights = rights(nodes, &state);
+        let permissions = permissions(nodes, &state);
         for object in &mut objects {
             if object.name.is_empty() {
                 let resolved = match existing_object(&state, &object.id) {
@@ -83,7 +83,7 @@ impl NameResolver {
                 (object.kind, object.name) =
                     resolved.map_or_default(|resolved| (resolved.kind, resolved.name));
             }
-            if !may_see(&rights, object) {
+            if !may_see(&permissions, object) {
                 (object.kind, object.name) = Default::default();
             }
         }

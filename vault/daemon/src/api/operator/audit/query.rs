@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coffer_audit::OPEN_CALL;
-use coffer_core::access::{CALLS, Call, Kind, Rights, Verb};
+use coffer_core::access::{CALLS, Call, Kind, Permissions, Verb};
 use coffer_core::audit::{ClusterAction, Log};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::PAGE_DEFAULT;
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::merge::{Merge, Source, is_repeat_count};
-use super::names::{NameResolver, rights};
+use super::names::{NameResolver, permissions};
 use super::nodes::{AuditFetcher, AuditNode, SELF};
 
 /// The polling interval for new records.
@@ -89,13 +89,13 @@ impl Query {
     /// access log cannot record, and one if a restore has lost its records.
     fn blind_spots(&self) -> BTreeSet<String> {
         let state = self.nodes.state();
-        let rights = rights(&self.nodes, &state);
+        let permissions = permissions(&self.nodes, &state);
         let objects = if self.logs.contains(&OPENS) { self.filter.objects.as_slice() } else { &[] };
 
         let mut notices = BTreeSet::new();
         for object in objects.iter().filter_map(|id| ObjectId::parse(id).ok()) {
             for service in state.readers_of(object) {
-                notices.extend(visible_blind_spots(&state, &rights, service, object));
+                notices.extend(visible_blind_spots(&state, &permissions, service, object));
             }
         }
 
@@ -240,12 +240,12 @@ impl Query {
 /// Returns a service's blind spots, or a general notice if the reader may not see the service.
 fn visible_blind_spots(
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     service: &Service,
     object: ObjectId,
 ) -> BTreeSet<String> {
     let spots = state.audit_blind_spots(service, object);
-    if spots.is_empty() || rights.may(Verb::See, Kind::Service, service.spec.name.as_str()) {
+    if spots.is_empty() || permissions.may(Verb::See, Kind::Service, service.spec.name.as_str()) {
         return spots;
     }
     ["opens by a service that you may not see are not recorded".to_owned()].into()

@@ -1,6 +1,6 @@
 //! Pages of the certificate timeline.
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::health::timeline::{KINDS, Timeline, TimelineEntry};
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::state::State;
@@ -13,7 +13,7 @@ const ATTENTION: &str = "attention";
 pub(super) fn page(
     manager: &Manager,
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     request: &v1::TimelineRequest,
 ) -> Result<v1::TimelineResponse, Status> {
     let views = KINDS.into_iter().chain([ATTENTION, ""]);
@@ -23,7 +23,7 @@ pub(super) fn page(
     }
 
     let stored = manager.metrics().stored_certificates.list_with_names(state);
-    let mut timeline = Timeline::of(state, rights, &stored, manager.wall_time().secs());
+    let mut timeline = Timeline::of(state, permissions, &stored, manager.wall_time().secs());
     if request.show.is_empty() {
         timeline.fold();
     }
@@ -32,7 +32,7 @@ pub(super) fn page(
     let offset = usize::try_from(request.offset).unwrap_or(usize::MAX);
     let mut rest = select(&timeline, &request.show).skip(offset);
     let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
-    let forbidden = kinds.filter(|kind| rights.require_some(Verb::See, *kind).is_err());
+    let forbidden = kinds.filter(|kind| permissions.require_some(Verb::See, *kind).is_err());
 
     Ok(v1::TimelineResponse {
         entries: rest.by_ref().take(PAGE_DEFAULT).map(message).collect(),

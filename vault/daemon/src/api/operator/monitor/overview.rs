@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::health::timeline::Timeline;
 use coffer_core::name::Folded;
 use coffer_core::node::{NodeStatus, Role};
@@ -25,7 +25,7 @@ use crate::api::operator::subjects::encode_binding;
 
 /// How often to look for changes and for unresponsive managers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
-/// How often to summarize an unchanged cluster, because warnings and rights depend on the time.
+/// How often to summarize an unchanged cluster, because warnings and permissions depend on the time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How often to look for certificates that were issued by hand, which visits every certificate.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(10);
@@ -85,7 +85,7 @@ async fn summarize(
     issued: &mut IssuedCertificates,
 ) -> Result<v1::ClusterOverview, Status> {
     let manager = &*reader.manager;
-    let refusal = reader.rights().require_some(Verb::See, Kind::Cluster).or_status().err();
+    let refusal = reader.permissions().require_some(Verb::See, Kind::Cluster).or_status().err();
     let health =
         async { (find_unresponsive_managers(manager).await, manager_status(reader).await) };
     let health = OptionFuture::from(refusal.is_none().then_some(health));
@@ -93,8 +93,8 @@ async fn summarize(
     let (silent, status) = health.unzip();
 
     let state = manager.consensus().view().state;
-    let rights = reader.rights_in(&state);
-    rights.require_login().or_status()?;
+    let permissions = reader.permissions_in(&state);
+    permissions.require_login().or_status()?;
     let mut overview = v1::ClusterOverview {
         status,
 
@@ -104,12 +104,12 @@ async fn summarize(
         ..v1::ClusterOverview::default()
     };
     if has_majority {
-        if rights.require_some(Verb::See, Kind::Node).is_ok() {
+        if permissions.require_some(Verb::See, Kind::Node).is_ok() {
             add_workers(&mut overview, manager, &state);
         }
-        add_requests(&mut overview, &state, &rights, manager.now());
-        overview.expiries = expiries(manager, &state, &rights);
-        overview.expiries.extend_from_slice(issued.expiries(&state, &rights, manager.now()));
+        add_requests(&mut overview, &state, &permissions, manager.now());
+        overview.expiries = expiries(manager, &state, &permissions);
+        overview.expiries.extend_from_slice(issued.expiries(&state, &permissions, manager.now()));
         overview.expiries.sort_by_key(|expiry| expiry.at);
         overview.expiries.truncate(ENTRIES_MAX);
     }
@@ -130,10 +130,10 @@ fn add_workers(overview: &mut v1::ClusterOverview, manager: &Manager, state: &St
 fn add_requests(
     overview: &mut v1::ClusterOverview,
     state: &State,
-    rights: &Rights,
+    permissions: &Permissions,
     now: Timestamp,
 ) {
-    let visible = state.policy().requests_for(rights, None, now);
+    let visible = state.policy().requests_for(permissions, None, now);
     let mut pending: Vec<_> = visible.filter(|request| request.decision.is_none()).collect();
     pending.sort_by_key(|request| request.until);
     overview.request_count = count(pending.len());
@@ -143,7 +143,11 @@ fn add_requests(
     }
 }
 
-fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::UpcomingExpiry> {
+fn expiries(
+    manager: &Manager,
+    state: &State,
+    permissions: &Permissions,
+) -> Vec<v1::UpcomingExpiry> {
     let entry = |kind: ExpiryKind, name: &str, expires_at, is_certificate| v1::UpcomingExpiry {
         kind: kind.into(),
         name: name.to_owned(),
@@ -151,7 +155,7 @@ fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::Upcomi
         is_certificate,
     };
     let now = manager.now();
-    let secrets = state.next_expiries(rights, now, ENTRIES_MAX).into_iter();
+    let secrets = state.next_expiries(permissions, now, ENTRIES_MAX).into_iter();
     let secrets = secrets.map(|secret| {
         let stored = state.secrets().by_name(&Folded::of(&secret.name));
         let certificate_expiry = stored.and_then(|stored| stored.certificate_expiry());
@@ -165,7 +169,7 @@ fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::Upcomi
         let expiry_kind = ExpiryKind::from_word(kind)?;
         let kind = Kind::parse(kind).ok()?;
         let expires_at = from_secs(certificate.validity.not_after_secs);
-        (expires_at > now && rights.may(Verb::See, kind, name))
+        (expires_at > now && permissions.may(Verb::See, kind, name))
             .then(|| entry(expiry_kind, name, expires_at, true))
     });
     secrets.chain(certificates).collect()
@@ -179,12 +183,12 @@ impl IssuedCertificates {
     fn expiries(
         &mut self,
         state: &State,
-        rights: &Rights,
+        permissions: &Permissions,
         now: Timestamp,
     ) -> &[v1::UpcomingExpiry] {
         self.0.take_if(|(cached_at, _)| cached_at.elapsed() >= CERTIFICATES_INTERVAL);
         let (_, expiries) = self.0.get_or_insert_with(|| {
-            let entries = Timeline::of(state, rights, &[], now.secs()).entries.into_iter();
+            let entries = Timeline::of(state, permissions, &[], now.secs()).entries.into_iter();
             let issued =
                 entries.filter(|entry| entry.kind == "issued").map(|entry| v1::UpcomingExpiry {
                     kind: ExpiryKind::Cert.into(),

@@ -30,7 +30,7 @@ fn log_out(name: &str) -> Action {
 }
 
 fn secs_left(world: &World, name: &str) -> u64 {
-    world.rights(name).session().unwrap().secs_left(world.now)
+    world.permissions(name).session().unwrap().secs_left(world.now)
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn setting_back_shortens_program_sessions_and_their_leases() {
     ]);
     world.set_back(correct_time);
     assert_eq!(["job", "capped"].map(|name| secs_left(&world, name)), [3_600; 2]);
-    let lease = world.rights("capped").session().unwrap().lease.unwrap();
+    let lease = world.permissions("capped").session().unwrap().lease.unwrap();
     assert_eq!([lease.issued_at, lease.renewed_at], [correct_time; 2]);
     world.apply_as_root([renew("capped", u64::MAX)]);
     assert_eq!(secs_left(&world, "capped"), 7_200);
@@ -134,7 +134,8 @@ fn children_inherit_networks_and_provider_groups() {
     world.apply_as_root([child("a", "pat", TERMS), renew("a", 0), child("b", "t", TERMS)]);
     assert_eq!(world.apply_as("a", secret("a")), Ok(()));
     for name in ["t", "b"] {
-        let allows = |byte: u8| world.rights(name).require_login_from([byte; 4].into()).is_ok();
+        let allows =
+            |byte: u8| world.permissions(name).require_login_from([byte; 4].into()).is_ok();
         assert!(allows(10) && !allows(11), "{name}");
     }
 }
@@ -194,7 +195,7 @@ fn renewal_records_its_time_and_keeps_the_root_ancestor() {
     world.apply_as_root([child("a", "t", TERMS), child("b", "a", TERMS)]);
     world.now = world.later(1);
     world.apply_as_root([renew("b", 0)]);
-    assert_eq!(world.rights("b").session().unwrap().lease.unwrap().renewed_at, world.now);
+    assert_eq!(world.permissions("b").session().unwrap().lease.unwrap().renewed_at, world.now);
     for (name, root) in [("b", "t"), ("t", "t"), ("job", "job")] {
         assert_eq!(world.state.policy().root_ancestor(key_of(name)), key_of(root));
     }

@@ -1,11 +1,11 @@
-//! The rights that each command requires. Adding a secret or service action is a compile error
+//! The permissions that each command requires. Adding a secret or service action is a compile error
 //! until the action is listed here. Any other new action requires `write` on the cluster until it
 //! is given a weaker requirement.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::access::{FOREVER, Kind, RequiredRight, Verb};
+use crate::access::{FOREVER, Kind, RequiredPermission, Verb};
 use crate::id::{ObjectId, ServiceId};
 #[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
@@ -21,51 +21,51 @@ use crate::time::Timestamp;
 const TO_WRITE_TEMPLATE: &str = "change this template: a template can read everything that its services can, so this needs 'read' on each of those services and 'use' on all of their secrets and configs";
 
 impl State {
-    /// Returns the rights that an action requires, starting with the right on the object that it
-    /// changes. No right is required on a missing object, because the action fails anyway.
+    /// Returns the permissions that an action requires, starting with the permission on the object that it
+    /// changes. No permission is required on a missing object, because the action fails anyway.
     /// Root-equivalent actions also require `write` on the cluster; see `describe_root_only_action`.
-    pub fn required_rights(&self, action: &Action, now: Timestamp) -> Vec<RequiredRight> {
+    pub fn required_permissions(&self, action: &Action, now: Timestamp) -> Vec<RequiredPermission> {
         match action {
-            Action::Secret(action) => self.rights_for_secret_action(action),
-            Action::Service(action) => self.rights_for_service_action(action),
+            Action::Secret(action) => self.permissions_for_secret_action(action),
+            Action::Service(action) => self.permissions_for_service_action(action),
             Action::Node(NodeAction::Update(_) | NodeAction::Confirm(..))
             | Action::Keys(KeysAction::WantEpochAfter(_)) => {
-                vec![RequiredRight::on_all(Verb::Write, Kind::Node)]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Node)]
             }
             Action::Node(NodeAction::Remove(..)) => {
-                vec![RequiredRight::on_all(Verb::Remove, Kind::Node)]
+                vec![RequiredPermission::on_all(Verb::Remove, Kind::Node)]
             }
             Action::Cluster(
                 ClusterAction::RotateToken(..)
                 | ClusterAction::CreateToken(_)
                 | ClusterAction::RevokeToken(_),
-            ) => RequiredRight::to_add_workers().into(),
+            ) => RequiredPermission::to_add_workers().into(),
             // A load balancer can report any address, for as long as it is listed.
             Action::Cluster(ClusterAction::Configure(change)) if change.api.adds_balancers() => {
-                vec![RequiredRight {
+                vec![RequiredPermission {
                     until: FOREVER,
-                    ..RequiredRight::on_all(Verb::Write, Kind::Cluster)
+                    ..RequiredPermission::on_all(Verb::Write, Kind::Cluster)
                 }]
             }
-            Action::Cert(action) => self.required_rights_for_cert(action),
-            Action::Case(action) => self.rights_for_case(action, now),
-            Action::Acme(action) => self.rights_for_acme_action(action),
-            Action::Access(step) => self.policy.required_rights(step, now),
+            Action::Cert(action) => self.required_permissions_for_cert(action),
+            Action::Case(action) => self.permissions_for_case(action, now),
+            Action::Acme(action) => self.permissions_for_acme_action(action),
+            Action::Access(step) => self.policy.required_permissions(step, now),
             Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
                 on_cluster()
             }
         }
     }
 
-    fn rights_for_secret_action(&self, action: &SecretAction) -> Vec<RequiredRight> {
+    fn permissions_for_secret_action(&self, action: &SecretAction) -> Vec<RequiredPermission> {
         match action {
             SecretAction::Create(class, objects) => objects
                 .iter()
-                .map(|object| RequiredRight::new(Verb::Write, *class, object.name.shared()))
+                .map(|object| RequiredPermission::new(Verb::Write, *class, object.name.shared()))
                 .collect(),
             SecretAction::Update(class, update) => self.needs_to_update(*class, update.id),
-            SecretAction::Consul(action) => vec![action.right()],
-            SecretAction::Kv(action) => self.required_rights_for_kv(action),
+            SecretAction::Consul(action) => vec![action.permission()],
+            SecretAction::Kv(action) => self.required_permissions_for_kv(action),
             SecretAction::Rotate(class, versions) => {
                 self.needs_to_switch(*class, versions.iter().map(|version| version.id))
             }
@@ -91,34 +91,36 @@ impl State {
                 self.needs_to_transfer(Transfer::Copy, *id, &copy.name)
             }
             SecretAction::DestroyVersion(class, version) => {
-                let object_right = self.need_on_value(Verb::Remove, *class, version.id);
-                object_right.into_iter().chain(self.need_for_api_secret(version.id)).collect()
+                let object_permission = self.need_on_value(Verb::Remove, *class, version.id);
+                object_permission.into_iter().chain(self.need_for_api_secret(version.id)).collect()
             }
             SecretAction::Rotation(action) => self.needs_of_rotation(action),
-            SecretAction::Batch(batch) => {
-                batch.steps.iter().flat_map(|step| self.required_rights(step, self.clock)).collect()
-            }
+            SecretAction::Batch(batch) => batch
+                .steps
+                .iter()
+                .flat_map(|step| self.required_permissions(step, self.clock))
+                .collect(),
             SecretAction::EndCanary(_) => on_cluster(),
         }
     }
 
-    /// Returns the rights required to change an object's settings or labels.
+    /// Returns the permissions required to change an object's settings or labels.
     pub(in crate::state) fn needs_to_update(
         &self,
         class: Class,
         id: ObjectId,
-    ) -> Vec<RequiredRight> {
-        let object_right = self.need_on_value(Verb::Write, class, id);
-        object_right.into_iter().chain(self.need_for_api_secret(id)).collect()
+    ) -> Vec<RequiredPermission> {
+        let object_permission = self.need_on_value(Verb::Write, class, id);
+        object_permission.into_iter().chain(self.need_for_api_secret(id)).collect()
     }
 
-    fn rights_for_service_action(&self, action: &ServiceAction) -> Vec<RequiredRight> {
+    fn permissions_for_service_action(&self, action: &ServiceAction) -> Vec<RequiredPermission> {
         match action {
             ServiceAction::Create(_, spec) => {
-                let service_right =
-                    RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
+                let service_permission =
+                    RequiredPermission::new(Verb::Write, Kind::Service, spec.name.as_str());
                 let grants = on_grants(Verb::Use, &spec.task.grants).chain(on_certificates(spec));
-                [service_right]
+                [service_permission]
                     .into_iter()
                     .chain(on_folders(spec))
                     .chain(grants)
@@ -126,10 +128,10 @@ impl State {
                     .collect()
             }
             ServiceAction::Update(update) => {
-                self.rights_to_change_service(update.id, |_| Some(&update.spec))
+                self.permissions_to_change_service(update.id, |_| Some(&update.spec))
             }
             ServiceAction::Rollback(id, _) => {
-                self.rights_to_change_service(*id, |service| service.previous.as_deref())
+                self.permissions_to_change_service(*id, |service| service.previous.as_deref())
             }
             ServiceAction::Remove(id) | ServiceAction::Evict(id, _) => Vec::from_iter(
                 self.services.get(id.object()).map(|service| on_service(Verb::Remove, service)),
@@ -149,20 +151,20 @@ impl State {
         verb: Verb,
         class: Class,
         id: ObjectId,
-    ) -> Option<RequiredRight> {
+    ) -> Option<RequiredPermission> {
         let name = self.of_class(class).get(id)?.name.shared();
-        Some(RequiredRight { id: Some(id), ..RequiredRight::new(verb, class, name) })
+        Some(RequiredPermission { id: Some(id), ..RequiredPermission::new(verb, class, name) })
     }
 
-    /// Returns the rights required to change the values of these objects. Changing a template needs
-    /// extra rights: a template can read a task's environment and secrets, and can leak them by
-    /// failing conditionally. It therefore requires the same rights as changing the command of
+    /// Returns the permissions required to change the values of these objects. Changing a template needs
+    /// extra permissions: a template can read a task's environment and secrets, and can leak them by
+    /// failing conditionally. It therefore requires the same permissions as changing the command of
     /// every service that uses the template.
     pub(in crate::state) fn needs_to_switch(
         &self,
         class: Class,
         ids: impl Iterator<Item = ObjectId>,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         let objects: Vec<_> = ids.filter_map(|id| self.of_class(class).get(id)).collect();
         let mut needs: Vec<_> = objects
             .iter()
@@ -189,14 +191,14 @@ impl State {
         needs
     }
 
-    /// Returns the rights required to change a service. A caller who controls what a service runs
+    /// Returns the permissions required to change a service. A caller who controls what a service runs
     /// can read the secrets and configs granted to it. `use` is required even on those that the
     /// change removes, because running tasks still hold them and a rollback restores them.
-    fn rights_to_change_service<'a>(
+    fn permissions_to_change_service<'a>(
         &'a self,
         id: ServiceId,
         next: impl Fn(&'a Service) -> Option<&'a ServiceSpec>,
-    ) -> Vec<RequiredRight> {
+    ) -> Vec<RequiredPermission> {
         let Some(service) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, service)];
         if let Some(next) = next(service)
@@ -214,12 +216,12 @@ impl State {
             needs.extend(on_folders(next).chain(on_grants(Verb::Use, after)));
             // With the ID, a refusal does not name a secret that is hidden in a volume.
             needs.extend(on_grants(Verb::Use, before).zip(before).map(|(need, grant)| {
-                RequiredRight { id: service.spec.is_volume().then_some(grant.object), ..need }
+                RequiredPermission { id: service.spec.is_volume().then_some(grant.object), ..need }
             }));
             needs.extend(on_certificates(next).chain(on_certificates(&service.spec)));
 
             // Other containers can reach this one by its hostname, so changing the hostname
-            // requires the same rights as joining its networks again.
+            // requires the same permissions as joining its networks again.
             let is_renamed =
                 next.task.hostname.is_some() && next.task.hostname != service.spec.task.hostname;
             let existing = if is_renamed { &[] } else { service.spec.task.networks() };
@@ -230,48 +232,54 @@ impl State {
     }
 }
 
-impl RequiredRight {
-    /// Returns the rights required to add workers. A worker receives the secrets of any task
+impl RequiredPermission {
+    /// Returns the permissions required to add workers. A worker receives the secrets of any task
     /// scheduled on it, so a worker join token effectively gives access to all secrets.
     pub fn to_add_workers() -> [Self; 2] {
         [Self::on_all(Verb::Write, Kind::Node), Self::on_all(Verb::Read, Kind::Secret)]
     }
 }
 
-/// Returns the most powerful right, `write` on the cluster. The cluster's internal actions also map
+/// Returns the most powerful permission, `write` on the cluster. The cluster's internal actions also map
 /// to this right, although users never request them.
-fn on_cluster() -> Vec<RequiredRight> {
-    vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
+fn on_cluster() -> Vec<RequiredPermission> {
+    vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)]
 }
 
-fn on_service(verb: Verb, service: &Service) -> RequiredRight {
-    RequiredRight {
+fn on_service(verb: Verb, service: &Service) -> RequiredPermission {
+    RequiredPermission {
         id: Some(service.id.object()),
         is_volume: service.spec.is_volume(),
-        ..RequiredRight::new(verb, Kind::Service, service.spec.name.as_str())
+        ..RequiredPermission::new(verb, Kind::Service, service.spec.name.as_str())
     }
 }
 
-/// Returns the right required on each granted secret or config. It is safe to use the name stored
+/// Returns the permission required on each granted secret or config. It is safe to use the name stored
 /// in the grant, because a grant is rejected if that name differs from the object's.
-fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredRight> {
-    grants.iter().map(move |grant| RequiredRight::new(verb, grant.class, grant.name.shared()))
+fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredPermission> {
+    grants.iter().map(move |grant| RequiredPermission::new(verb, grant.class, grant.name.shared()))
 }
 
-/// Returns the rights required for a service's certificates.
-pub(in crate::state) fn on_certificates(spec: &ServiceSpec) -> impl Iterator<Item = RequiredRight> {
+/// Returns the permissions required for a service's certificates.
+pub(in crate::state) fn on_certificates(
+    spec: &ServiceSpec,
+) -> impl Iterator<Item = RequiredPermission> {
     let grants = spec.task.certificates.iter();
-    grants.flat_map(|grant| RequiredRight::to_certify(&grant.profile, Some(spec.name.as_str())))
+    grants
+        .flat_map(|grant| RequiredPermission::to_certify(&grant.profile, Some(spec.name.as_str())))
 }
 
-/// Returns the rights required to attach a service to networks. A container on a network can claim
+/// Returns the permissions required to attach a service to networks. A container on a network can claim
 /// any hostname there and receive passwords meant for that host, so network names are authorized
-/// like service names. Keeping an existing attachment requires no right.
-fn on_networks(existing: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
+/// like service names. Keeping an existing attachment requires no permission.
+fn on_networks(
+    existing: &[Attachment],
+    task: &TaskSpec,
+) -> impl Iterator<Item = RequiredPermission> {
     let purpose = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
     let new = task.networks().iter().filter(|attachment| !existing.contains(attachment));
     new.map(move |attachment| {
-        RequiredRight::new(Verb::Write, Kind::Service, attachment.network.as_str())
+        RequiredPermission::new(Verb::Write, Kind::Service, attachment.network.as_str())
             .with_action(purpose)
     })
 }

@@ -1,5 +1,5 @@
 //! Decides whether a caller may currently perform an action (a `Verb`) on a named object. Every
-//! access check goes through here. Rights are purely additive, so the order of bindings does not
+//! access check goes through here. Permissions are purely additive, so the order of bindings does not
 //! matter.
 
 use std::fmt;
@@ -18,27 +18,27 @@ use crate::id::ObjectId;
 use crate::planted::{self, Bug};
 use crate::time::Timestamp;
 
-/// A right that an operation requires.
+/// A permission that an operation requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RequiredRight {
+pub struct RequiredPermission {
     pub verb: Verb,
     pub kind: Kind,
-    /// Whether a message should speak of a volume, which the rights on services cover.
+    /// Whether a message should speak of a volume, which the permissions on services cover.
     pub is_volume: bool,
-    /// A name or a name pattern. For a pattern, the right is required on every matching name.
+    /// A name or a name pattern. For a pattern, the permission is required on every matching name.
     pub name: Arc<str>,
-    /// The time until which the caller must hold the right. Callers cannot grant access that
+    /// The time until which the caller must hold the permission. Callers cannot grant access that
     /// outlasts their own.
     pub until: Timestamp,
     /// The object's ID, if the caller referred to the object by ID and so might not know its name.
     pub id: Option<ObjectId>,
-    /// A description of the action for the error message. It is used when naming the missing right
+    /// A description of the action for the error message. It is used when naming the missing permission
     /// would be confusing or would reveal an object that the caller may not see.
     pub action: Option<&'static str>,
 }
 
-impl RequiredRight {
-    /// Creates a requirement for a right that the caller only needs to have at this moment.
+impl RequiredPermission {
+    /// Creates a requirement for a permission that the caller only needs to have at this moment.
     pub fn new(verb: Verb, kind: impl Into<Kind>, name: impl Into<Arc<str>>) -> Self {
         Self {
             verb,
@@ -63,8 +63,8 @@ impl RequiredRight {
         Self { action: Some(action), ..self }
     }
 
-    /// Returns the right required to grant a binding. Only admins have this right. No further check
-    /// is needed, because the admin role includes the rights of every other role.
+    /// Returns the permission required to grant a binding. Only admins have this right. No further check
+    /// is needed, because the admin role includes the permissions of every other role.
     pub fn to_grant(binding: &Binding) -> Self {
         #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::GrantOutlivesGranter) {
@@ -77,8 +77,8 @@ impl RequiredRight {
     }
 }
 
-/// Formats the right as the arguments of `coffer can-i`.
-impl fmt::Display for RequiredRight {
+/// Formats the permission as the arguments of `coffer can-i`.
+impl fmt::Display for RequiredPermission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { verb, kind, name, .. } = self;
         match (kind.has_names(), name.contains(['*', ' '])) {
@@ -105,9 +105,9 @@ impl Binding {
     }
 }
 
-/// A caller's rights at a point in time.
+/// A caller's permissions at a point in time.
 #[derive(Clone, Debug, Default)]
-pub struct Rights {
+pub struct Permissions {
     is_root: bool,
     built_in: Option<&'static str>,
     identity: Option<Arc<Identity>>,
@@ -119,58 +119,62 @@ pub struct Rights {
 }
 
 impl Policy {
-    /// Returns the rights of a local user who is connected to a manager's socket. If the user's
-    /// identity is suspended, the user does not get the socket group's rights either.
-    pub fn rights_of_user(&self, user: Option<Login>, now: Timestamp) -> Rights {
+    /// Returns the permissions of a local user who is connected to a manager's socket. If the user's
+    /// identity is suspended, the user does not get the socket group's permissions either.
+    pub fn permissions_of_user(&self, user: Option<Login>, now: Timestamp) -> Permissions {
         let identity = user.clone().and_then(|user| self.owner(&Credential::Login(user)));
         if identity.is_none() && user.is_some_and(|user| self.require_unblocked(&user).is_err()) {
-            return Rights::at(now);
+            return Permissions::at(now);
         }
 
-        self.with_bindings(Rights {
+        self.with_bindings(Permissions {
             built_in: Some(SOCKET_GROUP),
             identity: identity.cloned(),
-            ..Rights::at(now)
+            ..Permissions::at(now)
         })
     }
 
-    /// Returns the rights of a client with a certificate signed by `--tls-ca`.
-    pub fn rights_of_tls_ca(&self, now: Timestamp) -> Rights {
-        self.with_bindings(Rights { built_in: Some(TLS_CA_GROUP), ..Rights::at(now) })
+    /// Returns the permissions of a client with a certificate signed by `--tls-ca`.
+    pub fn permissions_of_tls_ca(&self, now: Timestamp) -> Permissions {
+        self.with_bindings(Permissions { built_in: Some(TLS_CA_GROUP), ..Permissions::at(now) })
     }
 
-    /// Returns the rights of a remote caller that authenticated with this key.
-    pub fn rights_of_key(&self, key: &KeyDigest, now: Timestamp) -> Rights {
+    /// Returns the permissions of a remote caller that authenticated with this key.
+    pub fn permissions_of_key(&self, key: &KeyDigest, now: Timestamp) -> Permissions {
         let authenticated =
             self.authenticate(key).map(|(identity, session)| (Arc::clone(identity), session));
         let (identity, session) = authenticated.unzip();
-        self.with_bindings(Rights { identity, session, ..Rights::at(now) })
+        self.with_bindings(Permissions { identity, session, ..Permissions::at(now) })
     }
 
-    /// Returns a subject's rights. For an identity, these are the rights that it has with any login
-    /// method. For a group, they are the rights that it gives its members.
-    pub fn rights_of_subject(&self, name: &SubjectName, now: Timestamp) -> Rights {
+    /// Returns a subject's permissions. For an identity, these are the permissions that it has with any login
+    /// method. For a group, they are the permissions that it gives its members.
+    pub fn permissions_of_subject(&self, name: &SubjectName, now: Timestamp) -> Permissions {
         let Some(identity) = self.identity(name.as_str()) else {
-            return Rights {
+            return Permissions {
                 bindings: Vec::from_iter(self.shared_bindings_of(name.as_str())),
-                ..Rights::at(now)
+                ..Permissions::at(now)
             };
         };
-        self.with_bindings(Rights { identity: Some(Arc::clone(identity)), ..Rights::at(now) })
+        self.with_bindings(Permissions {
+            identity: Some(Arc::clone(identity)),
+            ..Permissions::at(now)
+        })
     }
 
-    fn with_bindings(&self, rights: Rights) -> Rights {
-        if rights.require_login().is_err() {
-            return rights;
+    fn with_bindings(&self, permissions: Permissions) -> Permissions {
+        if permissions.require_login().is_err() {
+            return permissions;
         }
-        let bindings = rights.subjects().filter_map(|name| self.shared_bindings_of(name)).collect();
-        Rights { bindings, ..rights }
+        let bindings =
+            permissions.subjects().filter_map(|name| self.shared_bindings_of(name)).collect();
+        Permissions { bindings, ..permissions }
     }
 }
 
-impl Rights {
-    /// Returns root's rights, which allow everything without a binding. In contrast,
-    /// `Rights::default()` allows nothing.
+impl Permissions {
+    /// Returns root's permissions, which allow everything without a binding. In contrast,
+    /// `Permissions::default()` allows nothing.
     pub fn root() -> Self {
         Self { is_root: true, ..Self::default() }
     }
@@ -209,9 +213,9 @@ impl Rights {
         self.bindings.iter().flat_map(|list| list.iter()).filter(|binding| self.now < binding.until)
     }
 
-    /// Returns a binding that gives the caller the required right. Root's rights do not come from a
+    /// Returns a binding that gives the caller the required permission. Root's permissions do not come from a
     /// binding.
-    pub fn binding_for(&self, required: &RequiredRight) -> Option<&Binding> {
+    pub fn binding_for(&self, required: &RequiredPermission) -> Option<&Binding> {
         let identity_expiry = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
         let mut candidates =
             self.bindings().filter(|binding| binding.until.min(identity_expiry) >= required.until);
@@ -275,15 +279,15 @@ impl Rights {
         Err(RefusalKind::Denied.with_message(format!("this login may not be used from {address}")))
     }
 
-    /// Checks that the caller has a right. The error names the missing right without revealing
+    /// Checks that the caller has a permission. The error names the missing permission without revealing
     /// which objects exist.
-    pub fn require(&self, required: &RequiredRight) -> Result<(), AccessRefusal> {
+    pub fn require(&self, required: &RequiredPermission) -> Result<(), AccessRefusal> {
         if self.is_root || self.binding_for(required).is_some() {
             return Ok(());
         }
         self.require_login()?;
 
-        let RequiredRight { verb, kind, name, id, action, .. } = required;
+        let RequiredPermission { verb, kind, name, id, action, .. } = required;
         let caller = self.describe_caller();
         if let Some(action) = action {
             return Err(RefusalKind::Denied.with_message(format!("{caller} may not {action}")));
@@ -314,13 +318,13 @@ impl Rights {
             return Ok(());
         }
         if !kind.has_names() {
-            return self.require(&RequiredRight::on_all(verb, kind));
+            return self.require(&RequiredPermission::on_all(verb, kind));
         }
         self.require_login()?;
         let caller = self.describe_caller();
         Err(RefusalKind::Denied.with_message(match (verb, kind) {
-            (Verb::See, Kind::Access) => format!("{caller} may not view identities and their rights. To view your own rights, run: coffer whoami"),
-            (_, Kind::Access) => format!("{caller} may not change rights. Ask root or an admin"),
+            (Verb::See, Kind::Access) => format!("{caller} may not view identities and their permissions. To view your own permissions, run: coffer whoami"),
+            (_, Kind::Access) => format!("{caller} may not change permissions. Ask root or an admin"),
             _ => format!(
                 "{caller} may not {verb} any {kind}{}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",
                 if kind == Kind::Service { " or volume" } else { "" },
@@ -352,7 +356,7 @@ impl Rights {
         }
     }
 
-    fn expiry_of(&self, required: &RequiredRight) -> Timestamp {
+    fn expiry_of(&self, required: &RequiredPermission) -> Timestamp {
         let bindings = self
             .bindings()
             .filter(|binding| binding.allows(required.verb, required.kind, &required.name));
