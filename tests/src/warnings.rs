@@ -68,7 +68,7 @@ pub const WARNINGS: &[Warning] = &[
     other(
         "{subject} have reached {percent}% of their limit",
         &[],
-        "root_frees_the_certificate_records_of_a_tenant",
+        "root_frees_the_certificate_records_of_a_team",
     ),
     other(
         "changes by these callers are slowed down",

@@ -13,4 +13,4 @@ mod pipelines;
 mod policy;
 mod revocation;
 mod story;
-mod tenants;
+mod teams;

@@ -162,7 +162,7 @@ fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
     .assert_ok();
     wait_until("the task has failed", || states(&node, "code").contains("task: non-zero exit (3)"));
     node.wait_for_logs("code", "last words");
-    // The engine must never evaluate a template, whether a tenant wrote it or a tenant's template
+    // The engine must never evaluate a template, whether a team wrote it or a team's template
     // produced it.
     let quoted = ["quoted", "-e", "A={{`{{.Task.ID}}`}}", image, "sh", "-c", "echo $A"];
     node.coffer(&[&create_once[..], &quoted].concat()).assert_ok();

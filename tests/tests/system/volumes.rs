@@ -122,7 +122,7 @@ fn changes_that_cannot_be_rendered_are_refused() {
 
 #[test]
 #[ignore = "slow: run .ci/run"]
-fn tenant_cannot_block_a_rotation_or_guess_unnoticed() {
+fn team_cannot_block_a_rotation_or_guess_unnoticed() {
     let [node] = &serving_nodes();
     let _daemon = node.start_cluster();
     let ann = Person::new("ann").invited(node, "");

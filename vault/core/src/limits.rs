@@ -210,12 +210,12 @@ pub const LINK_SPANS_MAX: usize = 8;
 pub const FORMER_LOGINS_MAX: usize = IDENTITIES_MAX;
 /// The number of former names that are kept for one value.
 pub const VALUE_SIGHTINGS_MAX: usize = 8;
-/// The number of cases, open or closed, and of those that each tenant may open for versions.
+/// The number of cases, open or closed, and of those that each team may open for versions.
 pub const CASES_MAX: usize = 100;
-pub const TENANT_CASES_MAX: usize = 10;
+pub const TEAM_CASES_MAX: usize = 10;
 /// The number of items that a case can have besides one for each secret.
 pub const CASE_EXTRA_ITEMS_MAX: usize = 50_000;
-pub const TENANT_CASE_ITEMS_MAX: usize = 100;
+pub const TEAM_CASE_ITEMS_MAX: usize = 100;
 /// The number of items that one log entry changes.
 pub const CASE_BATCH_MAX: usize = 256;
 /// How long a case's round waits before it is forced. Every round waits briefly for its holders,

@@ -108,8 +108,8 @@ impl Webhook {
         self.enqueue(event, now);
     }
 
-    /// Returns the position of the event to drop. A tenant owns all names with some prefix, so this
-    /// follows the most common prefix byte by byte. Using many names gains a tenant nothing.
+    /// Returns the position of the event to drop. A team owns all names with some prefix, so this
+    /// follows the most common prefix byte by byte. Using many names gains a team nothing.
     fn eviction_index(&self) -> usize {
         let mut busiest: Vec<_> = self.queue.iter().enumerate().collect();
         for depth in 0..SOURCE_BYTES_COMPARED {

@@ -39,7 +39,7 @@ struct QueuedProposal {
 }
 
 impl QueuedProposal {
-    fn is_from_tenant(&self) -> bool {
+    fn is_from_team(&self) -> bool {
         self.proposal
             .0
             .actor
@@ -94,7 +94,7 @@ async fn submit_batches(
         let in_flight = pending.load(Ordering::Relaxed);
         if in_flight > batch.len() {
             // Let callers that are about to propose join this batch.
-            if in_flight >= BUSY_PROPOSALS && batch.iter().all(QueuedProposal::is_from_tenant) {
+            if in_flight >= BUSY_PROPOSALS && batch.iter().all(QueuedProposal::is_from_team) {
                 sleep(LINGER).await;
             } else {
                 yield_now().await;

@@ -14,7 +14,7 @@ use coffer_tests::{Node, Run, binaries, cluster, wait_until};
 use prost::Message as _;
 
 use super::people::{Person, api_addr, as_root, serving_nodes, words};
-use super::tenants::{MIB, developer};
+use super::teams::{MIB, developer};
 use crate::attacks::listeners::proc_status_kib;
 
 const MEMORY_BUDGET: usize = 128 * MIB;

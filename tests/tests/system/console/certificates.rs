@@ -52,10 +52,10 @@ fn timeline_orders_visible_certificates_by_expiry() {
     assert_eq!(console.get("certificates?show=other").status, 400);
 
     let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");
-    let tenant = Console::run(ann.coffer_command("console"));
-    assert_shows(&tenant, "certificates", &["All 1 ", "shop-tls", "see: cluster, node, cert"]);
+    let team = Console::run(ann.coffer_command("console"));
+    assert_shows(&team, "certificates", &["All 1 ", "shop-tls", "see: cluster, node, cert"]);
     as_root(&node, "access grant -y ann developer shop-*");
-    assert!(!assert_shows(&tenant, "certificates", &["shop-web", "shop-tls"]).contains("bank-"));
+    assert!(!assert_shows(&team, "certificates", &["shop-web", "shop-tls"]).contains("bank-"));
 
     as_root(&node, "secret rotate --generate shop-tls");
     assert!(!expiry().contains("2200-01-02"), "the expiry belongs to the previous version");

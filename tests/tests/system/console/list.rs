@@ -86,8 +86,8 @@ fn folders_and_searches_respect_permissions_through_a_follower() {
     let ann = Person::new("ann").invited(follower, "");
     as_root(leader, "access grant ann developer prod/shop/* --yes");
     let root = Console::start(follower);
-    let tenant = Console::run(ann.coffer_command("console"));
-    for (path, root_names, tenant_names) in [
+    let team = Console::run(ann.coffer_command("console"));
+    for (path, root_names, team_names) in [
         ("secrets", "bank/ prod/ session token", "prod/"),
         ("secrets?folder=prod/", "prod/bank/ prod/shop/ prod/%C3%84rger", "prod/shop/"),
         ("secrets?folder=bank/", "bank/db", ""),
@@ -102,8 +102,8 @@ fn folders_and_searches_respect_permissions_through_a_follower() {
         ("configs?q=contents", "", ""),
     ] {
         assert_eq!(
-            [&root, &tenant].map(|console| names(console, path).join(" ")),
-            [root_names, tenant_names],
+            [&root, &team].map(|console| names(console, path).join(" ")),
+            [root_names, team_names],
             "{path}"
         );
     }
@@ -123,8 +123,8 @@ fn folders_and_searches_respect_permissions_through_a_follower() {
 
     let id = leader.create_secret("foreign", b"x");
     as_root(leader, "secret rm foreign");
-    assert_shows(&tenant, "deleted", "The trash is empty");
-    let refused = tenant.post("undelete", &[("id", &id)]);
+    assert_shows(&team, "deleted", "The trash is empty");
+    let refused = team.post("undelete", &[("id", &id)]);
     assert!(refused.status == 404 && !refused.body.contains("foreign"), "{refused:?}");
 }
 

@@ -41,11 +41,11 @@ fn overview_updates_within_permissions_without_polling() {
     let _daemons = (node.start_cluster(), worker.start());
     let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");
     let root = Console::start(&node);
-    let tenant = Console::run(ann.coffer_command("console"));
+    let team = Console::run(ann.coffer_command("console"));
     let mut overview = open(&root, "live-overview", LIVE);
     assert!(overview.received.contains("The cluster is healthy"), "{}", overview.received);
-    let mut list = open(&tenant, "live?kind=secret&after=0", ">ann<");
-    let _second_tab = open(&tenant, "live", CONNECTED);
+    let mut list = open(&team, "live?kind=secret&after=0", ">ann<");
+    let _second_tab = open(&team, "live", CONNECTED);
 
     cluster::add_worker(&worker, &node);
     overview.wait_for("Worker");
@@ -67,7 +67,7 @@ fn overview_updates_within_permissions_without_polling() {
     let dir = node.scratch().path("issued");
     as_root(&node, &format!("cert issue -o {} --ttl 20d --service bank-mail", dir.display()));
     assert!(root.get("overview").text().contains("Certificate issued by hand in 20 days bank-7"));
-    let page = tenant.get("overview").text();
+    let page = team.get("overview").text();
     assert!(page.contains("Permission needed") && page.contains("shop-key"), "{page}");
     assert!(!page.contains("bank-") && !page.contains("Worker"), "{page}");
 }

@@ -51,17 +51,17 @@ fn tasks_are_listed_until_they_have_drained() {
 }
 
 fn check_permissions(manager: &Node, node_id: &str) {
-    let tenant = consul_api::client_with_role(manager, "shop", "viewer", "shop-*");
-    assert_eq!(tenant.get("catalog/services").expect(200), json!({}));
-    tenant.get("health/service/web").assert_failed(403, "Permission denied");
+    let team = consul_api::client_with_role(manager, "shop", "viewer", "shop-*");
+    assert_eq!(team.get("catalog/services").expect(200), json!({}));
+    team.get("health/service/web").assert_failed(403, "Permission denied");
     for path in ["health/state/any", &format!("catalog/node/{node_id}")] {
-        assert!(!tenant.get(path).expect(200).to_string().contains("\"web\""), "{path}");
+        assert!(!team.get(path).expect(200).to_string().contains("\"web\""), "{path}");
     }
-    let before = tenant.get("catalog/services").index();
+    let before = team.get("catalog/services").index();
     as_root(manager, "access grant shop auditor web");
-    let index = tenant.get("health/service/WEB").index();
+    let index = team.get("health/service/WEB").index();
     assert!(index > before, "a new permission changes the lists");
-    let mut watcher = tenant.connect().unwrap();
+    let mut watcher = team.connect().unwrap();
     watcher.start("GET", &format!("health/service/web?index={index}"), b"");
     as_root(manager, "access revoke shop auditor web");
     watcher.finish().unwrap().assert_failed(403, "Permission denied");

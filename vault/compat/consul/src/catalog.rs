@@ -43,7 +43,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             let catalog = instances(&request, Some(Scope::Node(name.to_owned()))).await?;
             let mut services = BTreeMap::new();
             for (index, instance) in catalog.instances.iter().enumerate() {
-                // Tenants on one host may use the same ID. No ID contains a tab.
+                // Teams on one host may use the same ID. No ID contains a tab.
                 let is_taken = services.contains_key(&instance.id);
                 let key = if is_taken {
                     format!("{}\t{index}", instance.id)

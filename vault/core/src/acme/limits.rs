@@ -17,7 +17,7 @@ pub const READY_ORDERS_MAX: usize = 100;
 pub const ACCOUNT_BYTES_MAX: usize = 1 << 20;
 pub const KEY_BYTES_MAX: usize = 8 << 20;
 pub const CREATOR_BYTES_MAX: usize = 16 << 20;
-pub const TENANT_BYTES_MAX: usize = 128 << 20;
+pub const ALL_TEAMS_BYTES_MAX: usize = 128 << 20;
 /// The bytes that a team or user may store even when the others have reached that limit.
 pub const GUARANTEED_BYTES: usize = 512 << 10;
 

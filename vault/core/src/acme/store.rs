@@ -9,8 +9,8 @@ use coffer_pki::public::KeyDigest;
 use imbl::{OrdMap, OrdSet};
 
 use super::limits::{
-    ACCOUNT_BYTES_MAX, CREATOR_BYTES_MAX, GUARANTEED_BYTES, IDLE_ACCOUNT_SECS, KEY_BYTES_MAX,
-    KEY_NONCES_KEPT, ORDER_SECS, TENANT_BYTES_MAX,
+    ACCOUNT_BYTES_MAX, ALL_TEAMS_BYTES_MAX, CREATOR_BYTES_MAX, GUARANTEED_BYTES, IDLE_ACCOUNT_SECS,
+    KEY_BYTES_MAX, KEY_NONCES_KEPT, ORDER_SECS,
 };
 use super::{Account, ExternalKey, Order};
 use crate::id::ObjectId;
@@ -51,7 +51,7 @@ enum Quota {
     /// One creator's part of a team's storage.
     Member(ObjectId),
     Owner(String),
-    Tenants,
+    AllTeams,
 }
 
 /// The replicated state of ACME. Every order has its account, and every account has its key.
@@ -194,7 +194,7 @@ impl Acme {
                 Quota::Member(_) => ("one user of a team", CREATOR_BYTES_MAX / 2),
                 Quota::Owner(_) if used <= GUARANTEED_BYTES => break,
                 Quota::Owner(_) => ("this key's team or creator", CREATOR_BYTES_MAX),
-                Quota::Tenants => ("all users", TENANT_BYTES_MAX),
+                Quota::AllTeams => ("all users", ALL_TEAMS_BYTES_MAX),
             };
             if used > max {
                 return Err(ProblemKind::RateLimited.with_detail(format!(
@@ -253,7 +253,7 @@ impl Acme {
         quotas.extend(key.map(|key| Quota::Key(key.id)));
         let member = key.and_then(|key| key.origin.team.as_ref().and(key.creator.as_ref()));
         quotas.extend(member.map(|creator| Quota::Member(creator.id)));
-        quotas.extend(owner.into_iter().flat_map(|owner| [Quota::Owner(owner), Quota::Tenants]));
+        quotas.extend(owner.into_iter().flat_map(|owner| [Quota::Owner(owner), Quota::AllTeams]));
         quotas
     }
 }

@@ -95,7 +95,7 @@ impl InstanceSpec {
         if self.checks.iter().any(|check| check.period_ms == 0) {
             return Err(InstanceError::Field("check", "a TTL, or HTTP or TCP with an Interval"));
         }
-        // Clients treat these as checks of the whole node, which other tenants may share.
+        // Clients treat these as checks of the whole node, which other teams may share.
         if self.checks.iter().any(|check| ["serfHealth", "_node_maintenance"].contains(&&*check.id))
         {
             return Err(InstanceError::Field("CheckID", "an ID that Consul does not reserve"));

@@ -8,7 +8,7 @@ use super::Instance;
 use crate::labels::Labels;
 
 /// The maximum memory for the tags and metadata in one response. Exceeding it is not an error,
-/// because a proxy that fails to read one tenant's service stops following all others.
+/// because a proxy that fails to read one team's service stops following all others.
 const TAG_BYTES_MAX: usize = 8 << 20;
 
 /// Keeps the instances that have all of these tags.

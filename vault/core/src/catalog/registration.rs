@@ -23,7 +23,7 @@ pub const CHECKS_PER_IDENTITY_MAX: usize = 1_000;
 pub const REGISTRATIONS: Rate = Rate { burst: 2_000, every_secs: 1 };
 
 /// A registered instance. Its ID and those of its checks are unique for its owner and `agent`, so
-/// tenants on one host cannot replace or block each other's instances.
+/// teams on one host cannot replace or block each other's instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
     /// A random ID that changes when the instance is replaced, which voids older check results.

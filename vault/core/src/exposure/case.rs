@@ -40,7 +40,7 @@ pub struct Case {
     /// The index of the log entry that cut the subject's access.
     pub index: u64,
     /// Whether a caller with limited permissions opened it for a version.
-    pub is_by_tenant: bool,
+    pub is_by_team: bool,
     pub closed_at: Option<Timestamp>,
     pub items: Items,
 }

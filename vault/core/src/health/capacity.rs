@@ -1,12 +1,12 @@
-//! Warnings about limits that tenants can fill, each with the command that frees the space.
+//! Warnings about limits that teams can fill, each with the command that frees the space.
 
 use super::{SERVICES_SHOWN, Topic, Warning, truncated_list, warning};
-use crate::acme::limits::{CREATOR_BYTES_MAX, TENANT_BYTES_MAX};
+use crate::acme::limits::{ALL_TEAMS_BYTES_MAX, CREATOR_BYTES_MAX};
 use crate::catalog::registration::INSTANCES_MAX;
 use crate::kv::MOUNTS_MAX;
 use crate::limits::{BINDINGS_MAX, IDENTITIES_MAX, NODES_MAX, TASKS_MAX, TOKENS_MAX};
 use crate::state::State;
-use crate::workload::limits::{OWNER_RECORD_BYTES_MAX, TENANT_RECORD_BYTES_MAX};
+use crate::workload::limits::{ALL_TEAMS_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX};
 
 /// It is below 90, because the last tenth of several limits is reserved for root.
 const WARN_PERCENT: usize = 80;
@@ -56,14 +56,14 @@ pub fn full_limits(state: &State) -> Vec<FullLimit> {
             "certificate records",
             state.workload().records.usage_by_owner(),
             OWNER_RECORD_BYTES_MAX,
-            TENANT_RECORD_BYTES_MAX,
+            ALL_TEAMS_RECORD_BYTES_MAX,
             |owner| format!("stop their source, then run: coffer cert revoke --holder '{owner}'"),
         ),
         FullLimit::check_shares(
             "ACME keys and orders",
             state.acme().usage_by_owner(),
             CREATOR_BYTES_MAX,
-            TENANT_BYTES_MAX,
+            ALL_TEAMS_BYTES_MAX,
             |owner| format!("remove keys of {owner}: coffer cert acme rm ID"),
         ),
         FullLimit::check(

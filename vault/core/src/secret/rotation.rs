@@ -21,7 +21,7 @@ pub const PASSWORD_FIELD: &str = "password";
 /// The allowed intervals between rounds: up to ten years.
 pub const INTERVAL_SECS: RangeInclusive<u64> = 1..=3_650 * 86_400;
 /// A shorter interval needs `write` on the cluster, because every round adds to the audit log.
-pub const TENANT_INTERVAL_SECS_MIN: u64 = 3_600;
+pub const TEAM_INTERVAL_SECS_MIN: u64 = 3_600;
 /// The allowed time limits for one run of the job.
 pub const TIMEOUT_SECS: RangeInclusive<u64> = 1..=86_400;
 /// The allowed lengths of a generated password. Shorter passwords could be guessed, and programs

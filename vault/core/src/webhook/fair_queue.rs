@@ -22,7 +22,7 @@ pub(super) struct FairQueue {
 }
 
 impl FairQueue {
-    /// Returns the oldest of the events whose sources are least like those attempted last. A tenant
+    /// Returns the oldest of the events whose sources are least like those attempted last. A team
     /// owns all names with some prefix, so using many names does not give it extra turns.
     pub(super) fn next_event<'a>(
         &self,

@@ -112,7 +112,7 @@ fn truncate_text(text: &str) -> &str {
     text.split_at(text.floor_char_boundary(TEXT_BYTES_MAX)).0
 }
 
-/// Keeps a tenant's text from mentioning people or disguising a link. Slack uses angle brackets for
+/// Keeps a team's text from mentioning people or disguising a link. Slack uses angle brackets for
 /// both, and services that imitate it use `@name` and Markdown.
 fn escape_markup(text: &str) -> String {
     let mut escaped = String::new();

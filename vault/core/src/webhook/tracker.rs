@@ -267,7 +267,7 @@ fn pause_secs(names: usize) -> u64 {
 }
 
 /// Chooses which of the sorted names to list. It prefers those that start a new prefix, so that one
-/// tenant's many names do not hide another tenant's.
+/// team's many names do not hide another team's.
 fn sample<'a>(sorted: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
     let mut ranked = Vec::new();
     let mut previous = "";

@@ -27,7 +27,7 @@ pub const COMMON_NAME_BYTES_MAX: usize = 64;
 /// The memory for records of unexpired certificates. A typical record counts as 800 bytes.
 pub const RECORD_BYTES_MAX: usize = 256 << 20;
 /// The share of that memory available to all teams and non-root users combined.
-pub const TENANT_RECORD_BYTES_MAX: usize = 192 << 20;
+pub const ALL_TEAMS_RECORD_BYTES_MAX: usize = 192 << 20;
 /// The additional bytes that teams and users divide evenly once they have reached that limit.
 pub const GUARANTEED_RECORD_BYTES: usize = 64 << 20;
 /// The share available to one team or user.

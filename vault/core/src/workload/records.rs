@@ -10,9 +10,9 @@ use imbl::{OrdMap, OrdSet};
 
 use super::Authority;
 use super::limits::{
-    ACCOUNT_RECORD_BYTES_MAX, EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, GUARANTEED_RECORD_BYTES,
-    HOLDER_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX, RENEWAL_MIN_SECS,
-    SWEEP_BATCH, TENANT_RECORD_BYTES_MAX, TTL_MAX_SECS,
+    ACCOUNT_RECORD_BYTES_MAX, ALL_TEAMS_RECORD_BYTES_MAX, EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS,
+    GUARANTEED_RECORD_BYTES, HOLDER_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX,
+    RENEWAL_MIN_SECS, SWEEP_BATCH, TTL_MAX_SECS,
 };
 use super::request::{CertificateRequest, Holder, Variables};
 use crate::access::{AccessRefusal, Names, RefusalKind, SubjectName, add_authors};
@@ -298,9 +298,11 @@ impl Records {
     fn limits(&self, record: &Record) -> Vec<(Total, usize)> {
         let mut limits = record.totals();
         let all_bytes = self.used_bytes(&Total::Unexpired);
-        let tenant_bytes = all_bytes.saturating_sub(self.used_bytes(&Total::Payer(String::new())));
+        let all_teams_bytes =
+            all_bytes.saturating_sub(self.used_bytes(&Total::Payer(String::new())));
         let is_root = record.request.owner.is_empty();
-        if all_bytes < RECORD_BYTES_MAX && (is_root || tenant_bytes < TENANT_RECORD_BYTES_MAX) {
+        if all_bytes < RECORD_BYTES_MAX && (is_root || all_teams_bytes < ALL_TEAMS_RECORD_BYTES_MAX)
+        {
             return limits;
         }
         let payers = if is_root { 1 } else { self.usage_by_owner().count() };

@@ -19,8 +19,8 @@ const PAUSE_FACTOR: u32 = 9;
 /// The controller for cases.
 #[derive(Default)]
 pub struct Cases {
-    /// Tenants' cases take turns, so that any number of them delays the others only once.
-    last_tenant_case: u64,
+    /// Teams' cases take turns, so that any number of them delays the others only once.
+    last_team_case: u64,
     /// The cases that need no check, by number.
     up_to_date: BTreeMap<u64, ReportValidity>,
     /// The index of the latest change to a secret, as of each case's last check.
@@ -53,9 +53,9 @@ impl Controller for Cases {
 
         let open = state.exposure().open_cases();
         let outdated = open.filter(|case| !self.up_to_date.contains_key(&case.number));
-        let (by_tenants, mut due): (Vec<_>, Vec<_>) = outdated.partition(|case| case.is_by_tenant);
-        let turn = by_tenants.into_iter().min_by_key(|case| case.number <= self.last_tenant_case);
-        self.last_tenant_case = turn.map_or(self.last_tenant_case, |case| case.number);
+        let (by_teams, mut due): (Vec<_>, Vec<_>) = outdated.partition(|case| case.is_by_team);
+        let turn = by_teams.into_iter().min_by_key(|case| case.number <= self.last_team_case);
+        self.last_team_case = turn.map_or(self.last_team_case, |case| case.number);
         due.extend(turn);
 
         let mut busy = Duration::ZERO;

@@ -391,7 +391,7 @@ fn encode_case(case: &Case) -> stored::Case {
         since: case.since.nanos(),
         opened: Some(encode_signature(&case.opened)),
         index: case.index,
-        is_by_tenant: case.is_by_tenant,
+        is_by_team: case.is_by_team,
         closed_at: case.closed_at.map(Timestamp::nanos),
     }
 }
@@ -404,7 +404,7 @@ fn decode_case(case: stored::Case) -> Result<Case, CodecError> {
         since: Timestamp::from_nanos(case.since),
         opened: decode_signature(required("signature", case.opened)?),
         index: case.index,
-        is_by_tenant: case.is_by_tenant,
+        is_by_team: case.is_by_team,
         closed_at: case.closed_at.map(Timestamp::from_nanos),
         items: Items::new(),
     })

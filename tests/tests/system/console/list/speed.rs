@@ -52,7 +52,7 @@ fn every_page_loads_with_many_secrets() {
     ann.coffer("access request reader bank-* --for 1h --reason incident").assert_success();
     let mut failures = Vec::new();
     for (user, console) in
-        [("root", Console::start(&node)), ("tenant", Console::run(ann.coffer_command("console")))]
+        [("root", Console::start(&node)), ("team", Console::run(ann.coffer_command("console")))]
     {
         for (path, status, elapsed) in crawl(&console, if count.is_some() { 5 } else { 1 }) {
             let line = format!("{:>5} ms  {status}  {user:<6}  {path}", elapsed.as_millis());
@@ -62,7 +62,7 @@ fn every_page_loads_with_many_secrets() {
                 OVERSIZED_COMPARISON if count.is_some() => 400,
                 _ => 200,
             };
-            let is_loaded = status == expected || status == 403 && user == "tenant";
+            let is_loaded = status == expected || status == 403 && user == "team";
             let is_slow = count.is_some() && elapsed > LOAD_TIME_MAX;
             failures.extend((!is_loaded || is_slow).then_some(line));
         }
@@ -70,7 +70,7 @@ fn every_page_loads_with_many_secrets() {
     assert!(failures.is_empty(), "failed, or slower than {LOAD_TIME_MAX:?}: {failures:#?}");
 }
 
-/// Creates one object of each kind, then `count` secrets and as many audit records. The tenant's
+/// Creates one object of each kind, then `count` secrets and as many audit records. The team's
 /// bindings cover all of them, which is its worst case.
 fn populate(node: &Node, count: usize) {
     for line in [

@@ -10,7 +10,7 @@ use crate::audit::attribution::Note;
 use crate::exposure::{Case, CaseAction, Item, ItemKind, ItemState, Signature, Subject};
 use crate::id::ObjectId;
 use crate::kv::KvAction;
-use crate::limits::{CASE_EXTRA_ITEMS_MAX, CASES_MAX, TENANT_CASE_ITEMS_MAX, TENANT_CASES_MAX};
+use crate::limits::{CASE_EXTRA_ITEMS_MAX, CASES_MAX, TEAM_CASE_ITEMS_MAX, TEAM_CASES_MAX};
 use crate::secret::fields::Form;
 use crate::secret::rotation::{RotationAction, RotationChange, RoundStep};
 use crate::secret::{Class, Secret};
@@ -63,8 +63,7 @@ impl State {
             CaseAction::Reopen(number, key) => {
                 // Whether a case closes again shows whether a guess has made a duplicate.
                 let case = self.exposure.cases.get(number);
-                let is_over =
-                    case.is_some_and(|case| case.closed_at.is_some() && !case.is_by_tenant);
+                let is_over = case.is_some_and(|case| case.closed_at.is_some() && !case.is_by_team);
                 let on_case =
                     is_over.then(|| RequiredPermission::on_all(Verb::Write, Kind::Access));
                 on_item(number, key).into_iter().chain(on_case).collect()
@@ -153,11 +152,11 @@ impl State {
         note: String,
     ) -> Result<(), Refusal> {
         let existing = self.exposure.open_cases().find(|case| case.subject == subject).cloned();
-        let is_tenant = stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin);
+        let is_team = stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin);
         let mut case = existing.unwrap_or_else(|| Case {
             number: self.exposure.last_case.saturating_add(1),
             title: self.subject_title(&subject),
-            is_by_tenant: is_tenant && matches!(subject, Subject::Version(..)),
+            is_by_team: is_team && matches!(subject, Subject::Version(..)),
             subject,
             since,
             opened: stamp.sign(note.clone()),
@@ -166,7 +165,7 @@ impl State {
             items: OrdMap::new(),
         });
         case.since = case.since.min(since);
-        case.is_by_tenant &= is_tenant;
+        case.is_by_team &= is_team;
         if self.has_access(&case.subject, stamp.at) {
             case.index = stamp.index;
         }
@@ -184,14 +183,14 @@ impl State {
         Ok(())
     }
 
-    /// Returns the closed case that must give way to a new one. Tenants displace only their own.
+    /// Returns the closed case that must give way to a new one. Teams displace only their own.
     fn case_to_evict(&self, new: &Case) -> Result<Option<u64>, Refusal> {
-        let max = if new.is_by_tenant { TENANT_CASES_MAX } else { CASES_MAX };
+        let max = if new.is_by_team { TEAM_CASES_MAX } else { CASES_MAX };
         let peers = || {
             self.exposure.cases.values().filter(|case| {
                 case.number != new.number
-                    && case.is_by_tenant == new.is_by_tenant
-                    && (!new.is_by_tenant || case.opened.by == new.opened.by)
+                    && case.is_by_team == new.is_by_team
+                    && (!new.is_by_team || case.opened.by == new.opened.by)
             })
         };
         if peers().count() < max {
@@ -204,8 +203,8 @@ impl State {
     }
 
     pub(super) fn item_limit(&self, case: &Case) -> usize {
-        if case.is_by_tenant {
-            return TENANT_CASE_ITEMS_MAX;
+        if case.is_by_team {
+            return TEAM_CASE_ITEMS_MAX;
         }
         self.objects_including_deleted(Class::Secret).count().saturating_add(CASE_EXTRA_ITEMS_MAX)
     }

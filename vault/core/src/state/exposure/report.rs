@@ -154,8 +154,8 @@ impl State {
             return Vec::new();
         };
 
-        // A tenant could otherwise test a guess by watching whether its case closes.
-        let is_tracked = |item: &&Item| !case.is_by_tenant || item.kind != ItemKind::Duplicate;
+        // A team could otherwise test a guess by watching whether its case closes.
+        let is_tracked = |item: &&Item| !case.is_by_team || item.kind != ItemKind::Duplicate;
         let items = || report.entries.iter().map(|entry| &entry.item).filter(is_tracked);
         let is_finished = items().all(|item| item.state.is_closed());
 
@@ -172,7 +172,7 @@ impl State {
         let batches = recorded.chunks(CASE_BATCH_MAX);
         let mut steps: Vec<_> =
             batches.map(|items| CaseAction::Record(case.number, items.to_vec())).collect();
-        if duplicates == Duplicates::OneEntry && !is_finished && !case.is_by_tenant {
+        if duplicates == Duplicates::OneEntry && !is_finished && !case.is_by_team {
             deferred.truncate(CASE_BATCH_MAX);
             steps.push(CaseAction::Record(case.number, deferred));
         }

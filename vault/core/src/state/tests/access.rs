@@ -14,7 +14,7 @@ mod properties;
 mod requests;
 mod rotation;
 mod standing;
-mod tenants;
+mod teams;
 mod time;
 mod trash;
 

@@ -170,7 +170,7 @@ impl Managers for Daemon {
         let (lines, work) =
             logs::from_this_manager(self.output(manager), service, logs::range_of(&request));
         // Limit this work like any other caller's, because the other manager may be requesting the
-        // logs for any tenant.
+        // logs for any team.
         self.spawn_for(Some(LimitKey::Node(peer)), work);
         Ok(Response::new(lines))
     }

@@ -312,7 +312,7 @@ fn caveats(state: &State, permissions: &Permissions, report: &Report) -> Vec<Str
     }
     if !permissions.may(Verb::Read, Kind::Secret, "*") {
         notes.push("Secrets that were given the same value by hand are left out: finding those needs 'read' on '*'.".to_owned());
-    } else if report.case.as_ref().is_some_and(|case| case.is_by_tenant) {
+    } else if report.case.as_ref().is_some_and(|case| case.is_by_team) {
         notes.push("This case tracks the same value in other secrets only once an admin over '*' opens it again.".to_owned());
     }
     if let Some(gap) = &state.exposure().gap {

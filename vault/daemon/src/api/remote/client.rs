@@ -83,7 +83,7 @@ impl Client {
         if certificate.is_node {
             return Err(ClientRejection::Node);
         }
-        // An imported workload CA may chain to `--tls-ca`, and any tenant can get its certificates.
+        // An imported workload CA may chain to `--tls-ca`, and any team can get its certificates.
         if Serial::from_bytes(certificate.holder.serial()).is_some_and(Serial::is_workload) {
             return Err(ClientRejection::Workload);
         }

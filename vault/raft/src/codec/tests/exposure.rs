@@ -123,7 +123,7 @@ fn history_and_cases_are_restored_from_snapshots() {
         since: TIME,
         opened: signature(),
         index: 7,
-        is_by_tenant: true,
+        is_by_team: true,
         closed_at: Some(TIME),
         items: Items::unit(item().key, Arc::new(item())),
     };

@@ -6,7 +6,7 @@ use crate::audit::ClusterAction;
 use crate::secret::fields::FieldName;
 use crate::secret::rotation::{
     PASSWORD_FIELD, Rotation, RotationAction, RotationChange, RoundStep, SCHEDULES_PER_AUTHOR_MAX,
-    Schedule, TENANT_INTERVAL_SECS_MIN, USERNAME_FIELD,
+    Schedule, TEAM_INTERVAL_SECS_MIN, USERNAME_FIELD,
 };
 use crate::secret::{Class, Secret, version_bytes};
 use crate::service::holder::HolderState;
@@ -275,7 +275,7 @@ impl State {
         schedule: &Schedule,
     ) -> Vec<RequiredPermission> {
         let mut needs = self.required_permissions_for_round(secret, Some(schedule));
-        if schedule.every_secs < TENANT_INTERVAL_SECS_MIN {
+        if schedule.every_secs < TEAM_INTERVAL_SECS_MIN {
             let purpose = "rotate more often than once an hour: that needs an admin over '*'";
             needs.push(RequiredPermission::on_all(Verb::Write, Kind::Cluster).with_action(purpose));
         }

@@ -5,7 +5,7 @@ use super::*;
 use crate::cluster::hold::TimeChange;
 use crate::exposure::{CaseAction, ItemState, Subject, fingerprints};
 use crate::keys::seal::Plaintext;
-use crate::limits::{LEDGER_LINKS_MAX, TENANT_CASES_MAX, VALUE_SIGHTINGS_MAX};
+use crate::limits::{LEDGER_LINKS_MAX, TEAM_CASES_MAX, VALUE_SIGHTINGS_MAX};
 use crate::secret::fields::Form;
 use crate::secret::trash::{TrashChange, TrashStep};
 use crate::service::Grant;
@@ -413,7 +413,7 @@ fn right_guess_takes_as_many_entries_as_a_wrong_one() {
 }
 
 #[test]
-fn tenant_blurs_only_its_own_bounded_history() {
+fn team_blurs_only_its_own_bounded_history() {
     let mut world = world();
     for name in ["shop-db", "shop-key", "bank-db", "bank-key"] {
         world.store(name, "one");
@@ -441,12 +441,12 @@ fn tenant_blurs_only_its_own_bounded_history() {
 }
 
 #[test]
-fn tenant_cannot_use_up_the_cases() {
+fn team_cannot_use_up_the_cases() {
     let mut world = world();
     let leak =
         |number: usize| open_case(Subject::Version(id_of("shop-db"), number.try_into().unwrap()));
     world.store("shop-db", "one");
-    (1..=TENANT_CASES_MAX).for_each(|number| world.apply_as("lead", leak(number)).unwrap());
+    (1..=TEAM_CASES_MAX).for_each(|number| world.apply_as("lead", leak(number)).unwrap());
     assert!(world.error_for("lead", leak(99)).contains("at most 10 cases"));
     assert!(world.error_for("lead", open_case(person("bob"))).contains("admin over '*'"));
     world.apply_as("boss", leak(99)).unwrap();
@@ -688,7 +688,7 @@ fn key_counts_as_replaced_only_after_the_last_access() {
 }
 
 #[test]
-fn tenants_case_hides_no_duplicate_and_reopens_on_undelete() {
+fn teams_case_hides_no_duplicate_and_reopens_on_undelete() {
     let mut world = world();
     world.store("shop-key", "a long value");
     world.store("bank-key", "a long value");

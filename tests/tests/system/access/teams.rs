@@ -413,7 +413,7 @@ fn scheduled_rounds_stay_within_the_teams_memory() {
 
 #[test]
 #[ignore = "slow: run .ci/run"]
-fn root_frees_the_certificate_records_of_a_tenant() {
+fn root_frees_the_certificate_records_of_a_team() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     as_root(&node, "cert profile create web --dns .example --per-hour 100000");
