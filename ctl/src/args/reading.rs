@@ -36,7 +36,7 @@ pub(crate) enum SecretCommand {
     },
     /// Rename a secret or folder
     #[command(
-        after_help = "Grants by name follow the secret and keep their file names, so nothing restarts. A secret that leaves a followed folder is taken from its followers.\n\nRequires 'read', 'use' and 'remove' on the secret, and 'write' on the new name.\n\nExample:\n  coffer secret mv db-password prod/shop/db"
+        after_help = "Grants by name follow the secret and keep their file names, so nothing restarts. A secret that leaves a followed folder is taken from its subscribers.\n\nRequires 'read', 'use' and 'remove' on the secret, and 'write' on the new name.\n\nExample:\n  coffer secret mv db-password prod/shop/db"
     )]
     Mv(TransferArgs),
     /// Copy a secret's current value to a new secret

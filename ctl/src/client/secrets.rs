@@ -110,13 +110,13 @@ fn merge_holders(mut holders: Vec<Holder>) -> Vec<Holder> {
 }
 
 /// Says who follows the folders of a change, and which secrets they do not get.
-pub(crate) fn print_notices(v1::FolderNotices { followers, warnings, .. }: &v1::FolderNotices) {
-    if !followers.is_empty() {
+pub(crate) fn print_notices(v1::FolderNotices { subscribers, warnings, .. }: &v1::FolderNotices) {
+    if !subscribers.is_empty() {
         out::notice(
             "",
             &format!(
                 "This changes a folder that is followed by {}.",
-                truncated_list(followers, 10)
+                truncated_list(subscribers, 10)
             ),
         );
     }

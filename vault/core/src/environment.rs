@@ -32,7 +32,7 @@ pub const TOTAL_BYTES_MAX: usize = 768 << 10;
 pub const FOLDERS_MAX: usize = 16;
 /// The number of volumes and services whose folders may overlap. Adding a name rebuilds the
 /// grants of each, while the cluster applies no other change.
-pub const FOLLOWERS_MAX: usize = 64;
+pub const SUBSCRIBERS_MAX: usize = 64;
 
 /// The variables that are known to load code or redirect a program. A `*` at either end matches any
 /// text.

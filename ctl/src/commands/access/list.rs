@@ -110,15 +110,15 @@ pub(super) async fn who(
     args: &ListArgs,
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let WhoResponse { holders, is_truncated, followers } =
+    let WhoResponse { holders, is_truncated, subscribers } =
         Client::connect(host).await?.who(permission.parts()).await?;
     let rows = holders.into_iter().map(holder_row).collect();
     Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
     if format == Format::Table {
         out::line("\nRoot on a manager always has full access.")?;
-        if !followers.is_empty() {
-            let followers = out::printable(&followers.join(", "));
-            out::line(format_args!("Its folder is followed by {followers}."))?;
+        if !subscribers.is_empty() {
+            let subscribers = out::printable(&subscribers.join(", "));
+            out::line(format_args!("Its folder is followed by {subscribers}."))?;
         }
     }
     if is_truncated {

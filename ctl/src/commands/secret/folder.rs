@@ -150,7 +150,7 @@ pub(super) async fn remove(
         match client.inspect_secret(Class::Secret, reference).await {
             Ok(secret) => {
                 batch.remove(&secret.spec().name, secret.current, secret.version_index);
-                is_followed |= !secret.followers.is_empty();
+                is_followed |= !secret.subscribers.is_empty();
             }
             Err(error) => first_error = first_error.or(Some(error)),
         }

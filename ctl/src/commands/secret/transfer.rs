@@ -35,7 +35,7 @@ pub(crate) async fn run(
 
     let plan = client.plan_transfer(transfer, source, target.clone()).await?;
     let changes_access = show_effects(std::slice::from_ref(&plan))?;
-    if !plan.followers.is_empty() {
+    if !plan.subscribers.is_empty() {
         let mut batch = Batch::new("");
         batch.transfer_to(transfer, plan.id.clone(), &target);
         print_notices(&batch.send(&client, true).await?);
@@ -81,7 +81,7 @@ async fn transfer_folder(
         batch.transfer(transfer, source.as_str(), &name);
     }
 
-    if transfer == Transfer::Move && plans.iter().any(|plan| !plan.followers.is_empty()) {
+    if transfer == Transfer::Move && plans.iter().any(|plan| !plan.subscribers.is_empty()) {
         refuse_to_empty_volumes(client, &source, &target).await?;
     }
     batch.preview(client).await?;
@@ -104,11 +104,11 @@ async fn refuse_to_empty_volumes(
         Err(CallError::Refused { refusal: RejectionKind::Permission, .. }) => Vec::new(),
         result => result?,
     };
-    let follower = volumes.into_iter().filter_map(|volume| volume.spec).find(|spec| {
+    let subscriber = volumes.into_iter().filter_map(|volume| volume.spec).find(|spec| {
         let mut folders = spec.environment.iter().flat_map(|environment| &environment.folders);
         folders.any(|folder| source.relative(folder).is_some())
     });
-    follower.map_or(Ok(()), |spec| {
+    subscriber.map_or(Ok(()), |spec| {
         Err(Failure::new(format_args!(
             "volume {} would lose the secrets in {source}. Copy the folder instead, give the volume {target} with 'coffer volume update --folder', and then remove {source}",
             spec.name
@@ -116,9 +116,9 @@ async fn refuse_to_empty_volumes(
     })
 }
 
-/// Prints who gains or loses access, and returns whether any person or follower does.
+/// Prints who gains or loses access, and returns whether any person or subscriber does.
 fn show_effects(plans: &[TransferPlan]) -> Result<bool, Failure> {
-    let is_followed = plans.iter().any(|plan| !plan.followers.is_empty());
+    let is_followed = plans.iter().any(|plan| !plan.subscribers.is_empty());
     if !is_followed && plans.iter().all(|plan| plan.gains.is_empty()) {
         out::progress("No one gains access.")?;
     }

@@ -37,16 +37,16 @@ type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict
 pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<Decision> {
     let mut groups = RotationGroups::new();
     let mut previous = std::mem::take(timers);
-    let followers = followers(state);
+    let subscribers = subscribers(state);
     let mut canary_targets = CanaryTargets::new();
 
     let secrets = state.canaries(Class::Secret).map(|object| (Class::Secret, object));
     let configs = state.canaries(Class::Config).map(|object| (Class::Config, object));
     for (class, object) in secrets.chain(configs) {
         let Some(version) = object.pending() else { continue };
-        let followers = followers.get(&object.id).map_or(&[][..], Vec::as_slice);
+        let subscribers = subscribers.get(&object.id).map_or(&[][..], Vec::as_slice);
         let trial = Trial { state, object, version };
-        let (mut verdict, monitor_ns) = trial.verdict(followers, &mut canary_targets);
+        let (mut verdict, monitor_ns) = trial.verdict(subscribers, &mut canary_targets);
         if let Some(author) = state.revoked_canary_author(class, object, now) {
             let reason = format!(
                 "{author} started the canary but is no longer allowed to change this {class}"
@@ -60,7 +60,7 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
         if verdict == Verdict::Healthy {
             timers.0.insert(key, since);
             let is_monitored = now < since.plus(monitor_ns);
-            let expects_open = !followers.is_empty() && now < since.plus(OPEN_TIMEOUT_NS);
+            let expects_open = !subscribers.is_empty() && now < since.plus(OPEN_TIMEOUT_NS);
             if is_monitored || (expects_open && !state.is_opened(object, version.number)) {
                 verdict = Verdict::Wait;
             }
@@ -121,7 +121,7 @@ pub(crate) fn has_canary_services(state: &State, object: ObjectId) -> bool {
 /// Returns the services that take part in each object's canary. Each service comes with the indexes
 /// of its specs that receive live updates of the object. This makes one pass over the services,
 /// regardless of the number of canaries.
-fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
+fn subscribers(state: &State) -> BTreeMap<ObjectId, Vec<Subscriber<'_>>> {
     let mut by_object = BTreeMap::<_, Vec<_>>::new();
     for service in state.services().iter().filter(|service| !service.spec.is_job()) {
         let mut specs_by_object = BTreeMap::<_, BTreeSet<u64>>::new();
@@ -135,13 +135,13 @@ fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
             }
         }
         for (id, specs) in specs_by_object {
-            by_object.entry(id).or_default().push(Follower { service, specs });
+            by_object.entry(id).or_default().push(Subscriber { service, specs });
         }
     }
     by_object
 }
 
-struct Follower<'a> {
+struct Subscriber<'a> {
     service: &'a Service,
     specs: BTreeSet<u64>,
 }
@@ -160,13 +160,13 @@ impl Trial<'_> {
     /// Returns the worst verdict among the services, and how long their tasks must stay healthy.
     fn verdict(
         &self,
-        followers: &[Follower<'_>],
+        subscribers: &[Subscriber<'_>],
         canary_targets: &mut CanaryTargets,
     ) -> (Verdict, u64) {
-        let verdicts = followers.iter().map(|follower| {
-            (self.judge_service(follower, canary_targets), follower.service.spec.update.monitor_ns)
+        let verdicts = subscribers.iter().map(|subscriber| {
+            (self.judge_service(subscriber, canary_targets), subscriber.service.spec.update.monitor_ns)
         });
-        let has_volumes = followers.iter().any(|follower| follower.service.spec.is_volume());
+        let has_volumes = subscribers.iter().any(|subscriber| subscriber.service.spec.is_volume());
         let holders = if has_volumes { self.judge_holders() } else { Verdict::Healthy };
         verdicts.fold((holders, 0), |(worst, longest), (verdict, monitor_ns)| {
             (worst.max(verdict), longest.max(monitor_ns))
@@ -175,10 +175,10 @@ impl Trial<'_> {
 
     fn judge_service(
         &self,
-        follower: &Follower<'_>,
+        subscriber: &Subscriber<'_>,
         canary_targets: &mut CanaryTargets,
     ) -> Verdict {
-        let Follower { service, specs } = follower;
+        let Subscriber { service, specs } = subscriber;
         let count = self.object.canary;
         let is_following = specs.contains(&service.spec_index);
         let (nodes, slots) = canary_targets.entry((service.id, count)).or_insert_with(|| {

@@ -137,7 +137,7 @@ impl Batch {
         (format!("{}{name}", self.folder), self.request.batch.get_or_insert_default())
     }
 
-    /// Applies or only checks the change. Returns its log index, and its effect on followers.
+    /// Applies or only checks the change. Returns its log index, and its effect on subscribers.
     pub(in crate::screens) async fn send(
         &self,
         cluster: &Cluster,
@@ -190,10 +190,10 @@ impl Batch {
             }
         }
 
-        // A follower that holds no changed value gets it from another folder, but gets new names.
+        // A subscriber that holds no changed value gets it from another folder, but gets new names.
         if self.before.values().any(Option::is_none) {
             references.extend_from_slice(&notices.volumes);
-            names.extend(notices.followers.iter().cloned());
+            names.extend(notices.subscribers.iter().cloned());
         }
 
         let mut volumes = inspect_volumes(cluster, &references).await;

@@ -112,11 +112,11 @@ fn users(secret: &v1::Secret) -> Option<String> {
 }
 
 fn plan_effects(plan: &v1::TransferPlan) -> Vec<String> {
-    let followers = (!plan.followers.is_empty()).then(|| {
-        let names = truncated_list(&plan.followers, NAMES_SHOWN);
+    let subscribers = (!plan.subscribers.is_empty()).then(|| {
+        let names = truncated_list(&plan.subscribers, NAMES_SHOWN);
         format!("This changes a folder that is followed by {names}. Their programs may restart.")
     });
-    transfer_effects(plan).chain(followers).collect()
+    transfer_effects(plan).chain(subscribers).collect()
 }
 
 pub(super) async fn show_delete(

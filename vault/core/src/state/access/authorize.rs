@@ -111,10 +111,10 @@ impl Permissions {
         let object = class.and_then(|class| self.find_secret(state, class, &need.name).ok());
         let granted = object.into_iter().flat_map(|object| state.services_granted(object.id));
         let mut services: Vec<_> = granted.map(|service| service.spec.name.to_string()).collect();
-        let followers = state
-            .followers_of(&need.name)
+        let subscribers = state
+            .subscribers_of(&need.name)
             .filter(|_| class == Some(Class::Secret) && self.may(Verb::See, need.kind, &need.name));
-        services.extend(followers.map(|id| state.holder_name(id)));
+        services.extend(subscribers.map(|id| state.holder_name(id)));
         services.sort();
         services.dedup();
         self.hide_services(&mut services);

@@ -25,7 +25,7 @@ const ITEMS_PER_UNIT: usize = 16;
 /// The cost of visiting one service. It is high because a service may have a thousand grants.
 const UNITS_PER_SERVICE: usize = 4;
 /// The cost of reading the folders of one volume or service again.
-const UNITS_PER_FOLLOWER: usize = 64;
+const UNITS_PER_SUBSCRIBER: usize = 64;
 
 impl State {
     /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`].
@@ -110,13 +110,13 @@ impl State {
             _ => 1,
         };
 
-        let units = units.saturating_add(self.cost_of_followers(action));
+        let units = units.saturating_add(self.cost_of_subscribers(action));
         u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions add no name")]
-    fn cost_of_followers(&self, action: &Action) -> usize {
-        if !self.has_followers() {
+    fn cost_of_subscribers(&self, action: &Action) -> usize {
+        if !self.has_subscribers() {
             return 0;
         }
         let existing_name = |id: ObjectId| {
@@ -132,8 +132,8 @@ impl State {
             Action::Secret(SecretAction::Kv(KvAction::Put(put))) => vec![&put.key.name],
             _ => action.objects().into_iter().filter_map(existing_name).collect(),
         };
-        let followers = names.into_iter().flat_map(|name| self.followers_of(name.as_str()));
-        sum(followers.take(COST_MAX.into()).map(|_| UNITS_PER_FOLLOWER))
+        let subscribers = names.into_iter().flat_map(|name| self.subscribers_of(name.as_str()));
+        sum(subscribers.take(COST_MAX.into()).map(|_| UNITS_PER_SUBSCRIBER))
     }
 
     fn cost_of_keys(&self, action: &KeyAction) -> usize {

@@ -79,7 +79,7 @@ impl State {
     pub fn growth(&self, action: &Action) -> Growth {
         let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
         let new_bytes = |object: &NewObject| {
-            object.memory_bytes().saturating_add(self.follower_bytes(object.name.as_str()))
+            object.memory_bytes().saturating_add(self.subscriber_bytes(object.name.as_str()))
         };
         // New labels replace the old ones, so only the difference in size counts.
         let label_growth = |new: Option<&Labels>, old: Option<&Labels>| {
@@ -97,7 +97,7 @@ impl State {
                 memory(sizes.fold(0, u64::saturating_add))
             }
             Action::Secret(SecretAction::Rename(id, name)) => memory(
-                self.rename_bytes(*id, name).saturating_add(self.follower_bytes(name.as_str())),
+                self.rename_bytes(*id, name).saturating_add(self.subscriber_bytes(name.as_str())),
             ),
             Action::Secret(SecretAction::Rotate(_, versions)) => {
                 memory(versions.iter().map(NewVersion::memory_bytes).fold(0, u64::saturating_add))

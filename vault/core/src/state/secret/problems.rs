@@ -327,9 +327,9 @@ impl State {
     }
 
     fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
-        let followers =
+        let subscribers =
             self.services.iter().filter(|service| !service.spec.live_folders().is_empty());
-        for service in followers.filter(|service| self.has_folder_problems(service)) {
+        for service in subscribers.filter(|service| self.has_folder_problems(service)) {
             let list = if service.spec.is_volume() {
                 &mut problems.incomplete_volumes
             } else {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::expansion::{Expansion, FolderProblem, Omission, delivered_forms};
 use crate::access::{FOREVER, Kind, Permissions, RefusalKind, RequiredPermission, Verb};
-use crate::environment::{Environment, FOLLOWERS_MAX, Folder, STAGE};
+use crate::environment::{Environment, SUBSCRIBERS_MAX, Folder, STAGE};
 use crate::id::{ObjectId, ServiceId};
 use crate::name::Folded;
 use crate::secret::Meta;
@@ -18,16 +18,16 @@ use crate::state::{Stamp, State};
 use crate::words::{quoted, truncated_list};
 
 const NOTICES_MAX: usize = 100;
-/// The number of followers whose problems a write reports. `status` has the others.
-const EXAMINED_FOLLOWERS_MAX: usize = 8;
+/// The number of subscribers whose problems a write reports. `status` has the others.
+const EXAMINED_SUBSCRIBERS_MAX: usize = 8;
 const NAMES_SHOWN: usize = 5;
 
 /// The effect of a write on the volumes and services that follow its folders.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FolderNotices {
-    pub followers: Vec<String>,
+    pub subscribers: Vec<String>,
     pub warnings: Vec<String>,
-    /// The followers that are volumes, and that the caller may see.
+    /// The subscribers that are volumes, and that the caller may see.
     pub volumes: Vec<ServiceId>,
 }
 
@@ -55,14 +55,14 @@ impl ServiceSpec {
 }
 
 impl Permissions {
-    /// Returns the followers of these names' folders, each after its description for the caller.
-    pub fn followers<'a>(
+    /// Returns the subscribers of these names' folders, each after its description for the caller.
+    pub fn subscribers<'a>(
         &self,
         state: &'a State,
         names: impl IntoIterator<Item = &'a str>,
     ) -> impl Iterator<Item = (String, &'a Service)> {
         let ids: BTreeSet<_> =
-            names.into_iter().flat_map(|name| state.followers_of(name)).collect();
+            names.into_iter().flat_map(|name| state.subscribers_of(name)).collect();
         ids.into_iter().filter_map(|id| {
             let service = state.services.get(id.object())?.as_ref();
             let kind = service.spec.kind();
@@ -78,19 +78,19 @@ impl Permissions {
     /// Describes who follows the folders of these names, and which of the names they do not get.
     pub fn folder_notices(&self, state: &State, names: &BTreeSet<&str>) -> FolderNotices {
         let mut notices = FolderNotices::default();
-        for (follower, service) in self.followers(state, names.iter().copied()) {
-            let is_examined = notices.followers.len() < EXAMINED_FOLLOWERS_MAX;
+        for (subscriber, service) in self.subscribers(state, names.iter().copied()) {
+            let is_examined = notices.subscribers.len() < EXAMINED_SUBSCRIBERS_MAX;
             let problems = is_examined.then(|| state.folder_problems(service));
             for problem in problems.iter().flatten().filter(|problem| problem.affects(names)) {
                 let description = self.describe_problem(service, problem);
-                notices.warnings.push(format!("{follower}: {description}"));
+                notices.warnings.push(format!("{subscriber}: {description}"));
             }
             if is_examined && service.spec.task.environment.tag.is_some() {
                 notices.warnings.extend(self.describe_unused(state, service, names));
             }
 
             notices.warnings.truncate(NOTICES_MAX);
-            notices.followers.push(follower);
+            notices.subscribers.push(subscriber);
             if service.spec.is_volume()
                 && self.may(Verb::See, Kind::Service, service.spec.name.as_str())
             {
@@ -98,7 +98,7 @@ impl Permissions {
             }
         }
 
-        notices.followers.sort();
+        notices.subscribers.sort();
         notices
     }
 
@@ -127,15 +127,15 @@ impl Permissions {
         })
     }
 
-    /// Warns about the followers that lose a file or variable when these names change.
+    /// Warns about the subscribers that lose a file or variable when these names change.
     pub fn folder_losses(
         &self,
         before: &State,
         after: &State,
         names: &BTreeSet<&str>,
     ) -> Vec<String> {
-        let followers = self.followers(after, names.iter().copied());
-        let warnings = followers.filter_map(|(follower, service)| {
+        let subscribers = self.subscribers(after, names.iter().copied());
+        let warnings = subscribers.filter_map(|(subscriber, service)| {
             let kept: BTreeSet<_> =
                 service.spec.task.grants.iter().map(Grant::followed_name).collect();
             let previous = before.services.get(service.id.object())?.spec.task.grants.iter();
@@ -146,7 +146,7 @@ impl Permissions {
                 .map(str::to_owned)
                 .collect();
             let list = truncated_list(&lost, NAMES_SHOWN);
-            (!lost.is_empty()).then(|| format!("the programs that use {follower} will lose {list}"))
+            (!lost.is_empty()).then(|| format!("the programs that use {subscriber} will lose {list}"))
         });
         warnings.take(NOTICES_MAX).collect()
     }
@@ -175,13 +175,13 @@ impl Permissions {
 }
 
 impl State {
-    pub fn has_followers(&self) -> bool {
+    pub fn has_subscribers(&self) -> bool {
         !self.followed.is_empty()
     }
 
     /// Returns the volumes and services that follow a folder above this name.
-    pub fn followers_of(&self, name: &str) -> impl Iterator<Item = ServiceId> {
-        Folder::parents_of(name).take_while(|_| self.has_followers()).flat_map(|folder| {
+    pub fn subscribers_of(&self, name: &str) -> impl Iterator<Item = ServiceId> {
+        Folder::parents_of(name).take_while(|_| self.has_subscribers()).flat_map(|folder| {
             let entries = self.followed.range((folder.clone(), ServiceId::from(ObjectId::MIN))..);
             entries.map_while(move |(followed, id)| (*followed == folder).then_some(*id))
         })
@@ -214,9 +214,9 @@ impl State {
     }
 
     /// Returns the memory of the grants that a new name adds.
-    pub(in crate::state) fn follower_bytes(&self, name: &str) -> u64 {
+    pub(in crate::state) fn subscriber_bytes(&self, name: &str) -> u64 {
         let grant = name.len().saturating_mul(3).saturating_add(size_of::<Grant>());
-        self.followers_of(name).count().saturating_mul(grant).try_into().unwrap_or(u64::MAX)
+        self.subscribers_of(name).count().saturating_mul(grant).try_into().unwrap_or(u64::MAX)
     }
 
     /// Returns whether `folder_problems` has something to report, without reading the folders.
@@ -340,20 +340,20 @@ impl State {
         let followed = existing.map_or(&[][..], |service| service.spec.live_folders());
         for folder in spec.live_folders().iter().filter(|folder| !followed.contains(folder)) {
             let others = self.followed.iter().filter(|(_, id)| Some(*id) != existing_id);
-            if others.filter(|(other, _)| other.overlaps(folder)).count() >= FOLLOWERS_MAX {
+            if others.filter(|(other, _)| other.overlaps(folder)).count() >= SUBSCRIBERS_MAX {
                 return Err(invalid(format!(
-                    "{FOLLOWERS_MAX} volumes and services already follow {folder}, which is the limit: grant its secrets by name"
+                    "{SUBSCRIBERS_MAX} volumes and services already follow {folder}, which is the limit: grant its secrets by name"
                 )));
             }
         }
         Ok(())
     }
 
-    /// Updates the followers of the secrets that this log entry has changed.
+    /// Updates the subscribers of the secrets that this log entry has changed.
     pub(in crate::state) fn follow_folders(&mut self, stamp: &mut Stamp) {
         let mut changes = BTreeMap::<_, Vec<_>>::new();
         for event in stamp.events.iter().filter(|event| event.kind == ObjectKind::Secret) {
-            for id in self.followers_of(&event.name) {
+            for id in self.subscribers_of(&event.name) {
                 changes.entry(id).or_default().push(event);
             }
         }
@@ -363,7 +363,7 @@ impl State {
         });
         let affected: Vec<_> = affected.collect();
 
-        // The writer does not become an author of the followers.
+        // The writer does not become an author of the subscribers.
         let caller = stamp.caller.take();
         for service in affected {
             self.refresh_grants(stamp, &service);
@@ -396,8 +396,8 @@ impl State {
         self.put_service(stamp, EventAction::Update, changed);
     }
 
-    /// Returns whether these events are only rotations that leave a follower's grants as they are.
-    fn keeps_grants(&self, follower: &Service, events: &[&Event]) -> bool {
+    /// Returns whether these events are only rotations that leave a subscriber's grants as they are.
+    fn keeps_grants(&self, subscriber: &Service, events: &[&Event]) -> bool {
         let is_plain_rotation = |event: &&Event| {
             let secret = self.secrets().get(event.id);
             event.action == EventAction::Update
@@ -405,10 +405,10 @@ impl State {
                     secret.current_version().is_some() && delivered_forms(secret).all(Form::is_text)
                 })
         };
-        if follower.is_incomplete || !events.iter().all(is_plain_rotation) {
+        if subscriber.is_incomplete || !events.iter().all(is_plain_rotation) {
             return false;
         }
-        let task = &follower.spec.task;
+        let task = &subscriber.spec.task;
         let mut ungranted: BTreeSet<_> = events.iter().map(|event| event.id).collect();
         for grant in task.grants.iter().filter(|grant| grant.followed_name() != STAGE) {
             ungranted.remove(&grant.object);

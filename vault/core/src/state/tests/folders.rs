@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::*;
-use crate::environment::{Environment, FOLLOWERS_MAX, Folder, TOTAL_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::environment::{Environment, Folder, SUBSCRIBERS_MAX, TOTAL_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::service::{Mode, TaskSpec};
 
 fn run(state: &mut State, action: Action) -> Outcome {
@@ -24,16 +24,16 @@ fn incomplete_volumes(state: &State) -> usize {
 }
 
 #[test]
-fn overlapping_folders_share_the_limit_on_followers() {
+fn overlapping_folders_share_the_limit_on_subscribers() {
     let mut state = cluster();
     run(&mut state, create_secret(5, "prod/shop/A"));
     run(&mut state, create_secret(6, "dev/A"));
-    for number in 0..FOLLOWERS_MAX {
+    for number in 0..SUBSCRIBERS_MAX {
         assert!(matches!(follow(&mut state, number, "prod/"), Outcome::Created(_)));
     }
-    let refused = follow(&mut state, FOLLOWERS_MAX, "prod/shop/");
+    let refused = follow(&mut state, SUBSCRIBERS_MAX, "prod/shop/");
     assert!(format!("{refused:?}").contains("already follow prod/shop/"), "{refused:?}");
-    assert!(matches!(follow(&mut state, FOLLOWERS_MAX, "dev/"), Outcome::Created(_)));
+    assert!(matches!(follow(&mut state, SUBSCRIBERS_MAX, "dev/"), Outcome::Created(_)));
 }
 
 #[test]

@@ -153,11 +153,11 @@ impl Access for Daemon {
             });
         let holders = all_holders.by_ref().take(HOLDERS_MAX).collect();
         let is_read = (required.verb, required.kind) == (Verb::Read, Kind::Secret);
-        let followers = permissions.followers(&view.state, is_read.then_some(name.as_str()));
+        let subscribers = permissions.subscribers(&view.state, is_read.then_some(name.as_str()));
         Ok(Response::new(v1::WhoResponse {
             holders,
             is_truncated: all_holders.next().is_some(),
-            followers: followers.map(|(description, _)| description).collect(),
+            subscribers: subscribers.map(|(description, _)| description).collect(),
         }))
     }
 

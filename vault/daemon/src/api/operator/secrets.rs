@@ -174,8 +174,8 @@ pub(in crate::api) async fn inspect_secret(
     if class == Class::Config {
         value.data = convert::data(&manager, &permissions, object)?;
     } else {
-        value.followers = permissions
-            .followers(&view.state, [object.name.as_str()])
+        value.subscribers = permissions
+            .subscribers(&view.state, [object.name.as_str()])
             .map(|(name, _)| name)
             .collect();
     }
@@ -292,7 +292,7 @@ fn folder_notices(
     objects: &[ObjectId],
 ) -> Option<v1::FolderNotices> {
     let state =
-        manager.consensus().with_state(|state| state.has_followers().then(|| state.clone()))?;
+        manager.consensus().with_state(|state| state.has_subscribers().then(|| state.clone()))?;
     let names = objects.iter().filter_map(|id| Some(state.secrets().get(*id)?.name.as_str()));
     Some(encode_notices(
         manager.permissions(&state, context).folder_notices(&state, &names.collect()),
@@ -300,10 +300,10 @@ fn folder_notices(
 }
 
 fn encode_notices(
-    FolderNotices { followers, warnings, volumes }: FolderNotices,
+    FolderNotices { subscribers, warnings, volumes }: FolderNotices,
 ) -> v1::FolderNotices {
     let volumes = volumes.iter().map(ToString::to_string).collect();
-    v1::FolderNotices { followers, warnings, volumes }
+    v1::FolderNotices { subscribers, warnings, volumes }
 }
 
 async fn change_secrets(

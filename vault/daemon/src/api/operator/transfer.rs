@@ -28,7 +28,7 @@ pub(super) async fn plan(
         |from, to| list_gained_permissions(&view.state, &permissions, [from, to], manager.now());
     let changed = [target.as_str()].into_iter().chain(is_move.then(|| source.name.as_str()));
     let plan = v1::TransferPlan {
-        followers: permissions.followers(&view.state, changed).map(|(name, _)| name).collect(),
+        subscribers: permissions.subscribers(&view.state, changed).map(|(name, _)| name).collect(),
         id: source.id.to_string(),
         gains: compare(&source.name, &target),
         losses: if is_move { compare(&target, &source.name) } else { Vec::new() },

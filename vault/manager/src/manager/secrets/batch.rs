@@ -28,7 +28,7 @@ pub struct SecretChanges {
 }
 
 impl Manager {
-    /// Applies all changes or none. Returns the log index, and the effect on followers.
+    /// Applies all changes or none. Returns the log index, and the effect on subscribers.
     pub async fn change_secrets(
         &self,
         context: RequestContext,
