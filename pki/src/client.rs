@@ -20,13 +20,13 @@ pub const NAME_CHARS_MAX: usize = 64;
 /// The subject of a client certificate, for display and auditing. The text comes from another CA
 /// and grants no permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct ClientName {
     name: String,
     serial: Vec<u8>,
 }
 
-impl Holder {
-    /// Creates a holder from a name and serial number. Line breaks, terminal controls and text
+impl ClientName {
+    /// Combines a name and a serial number. Line breaks, terminal controls and text
     /// direction controls are removed from the name.
     pub fn new(name: &str, serial: &[u8]) -> Self {
         let name = name.chars().filter(|c| is_printable(*c)).take(NAME_CHARS_MAX);
@@ -66,7 +66,7 @@ pub fn is_printable(c: char) -> bool {
 /// The fields extracted from a client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCertificate {
-    pub holder: Holder,
+    pub name: ClientName,
     pub key: KeyDigest,
     /// The last second of validity, as a Unix timestamp.
     pub not_after_secs: u64,
@@ -84,7 +84,7 @@ impl ClientCertificate {
         let key = digest::digest(&digest::SHA256, parsed.public_key().raw);
         let not_after_secs = parsed.validity().not_after.timestamp();
         Some(Self {
-            holder: Holder::new(&name_of(&parsed), parsed.raw_serial()),
+            name: ClientName::new(&name_of(&parsed), parsed.raw_serial()),
             key: KeyDigest::from_bytes(key.as_ref().try_into().ok()?),
             not_after_secs: u64::try_from(not_after_secs).unwrap_or(0),
             has_purpose: parsed.extended_key_usage().ok()?.is_some(),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn holder_name_is_common_name_or_first_san() {
+    fn client_name_is_common_name_or_first_san() {
         let dns = || SanType::DnsName("laptop.example".try_into().unwrap());
         let ip = || SanType::IpAddress("10.0.0.7".parse().unwrap());
         for (common_name, alt_names, expected) in [
@@ -155,14 +155,14 @@ mod tests {
             (Some(" "), vec![ip()], "10.0.0.7"),
             (None, vec![], ""),
         ] {
-            let holder = read(|params| set_names(params, common_name, alt_names)).holder;
-            let actual = (holder.name(), holder.serial_text());
+            let client = read(|params| set_names(params, common_name, alt_names)).name;
+            let actual = (client.name(), client.serial_text());
             assert_eq!(actual, (expected, "4A3F".to_owned()), "{common_name:?}");
         }
     }
 
     #[test]
-    fn holder_name_and_serial_are_sanitized() {
+    fn client_name_and_serial_are_sanitized() {
         for (name, expected) in [
             ("a\nb\u{1b}[31m\r\0c", "ab[31mc"),
             ("x\u{202e}toor\u{2066}\u{200b}", "xtoor"),
@@ -170,12 +170,12 @@ mod tests {
             ("J\u{f6}rg", "J\u{f6}rg"),
             (&"x".repeat(1_000), &"x".repeat(64)),
         ] {
-            assert_eq!(Holder::new(name, &[]).name(), expected, "{name:?}");
+            assert_eq!(ClientName::new(name, &[]).name(), expected, "{name:?}");
         }
-        let holder = Holder::new("", &[0, 0xab, 0]);
-        assert_eq!((holder.serial(), holder.serial_text().as_str()), (&[0xab, 0][..], "AB00"));
-        assert_eq!(Holder::new("", &[7; 99]).serial().len(), SERIAL_BYTES);
-        assert_eq!(Holder::new("", &[]).serial_text(), "00");
+        let client = ClientName::new("", &[0, 0xab, 0]);
+        assert_eq!((client.serial(), client.serial_text().as_str()), (&[0xab, 0][..], "AB00"));
+        assert_eq!(ClientName::new("", &[7; 99]).serial().len(), SERIAL_BYTES);
+        assert_eq!(ClientName::new("", &[]).serial_text(), "00");
     }
 
     #[test]

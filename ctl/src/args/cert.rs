@@ -91,12 +91,12 @@ pub(crate) enum CertCommand {
         /// Revoke all certificates of 'team PATTERN', 'user NAME', 'service NAME' or 'acme ID', and
         /// free their quota (only for admins over '*')
         #[arg(long, conflicts_with_all = ["serials", "unlisted"])]
-        holder: Option<String>,
+        requester: Option<String>,
         /// Do not ask for confirmation on a terminal
         #[arg(short, long)]
         yes: bool,
         /// Serial number, or a unique prefix of one
-        #[arg(value_name = "SERIAL", required_unless_present = "holder")]
+        #[arg(value_name = "SERIAL", required_unless_present = "requester")]
         serials: Vec<String>,
     },
     /// Print the root certificates that clients should trust

@@ -40,10 +40,10 @@ pub(crate) async fn run(host: &Host, command: CertCommand) -> Result<(), Failure
         CertCommand::Inspect { format, serials } => {
             records::inspect(host, format.as_deref(), &serials).await
         }
-        CertCommand::Revoke { reason, holder: Some(holder), yes, .. } => {
-            records::revoke_holder(host, reason, &holder, yes).await
+        CertCommand::Revoke { reason, requester: Some(requester), yes, .. } => {
+            records::revoke_requester(host, reason, &requester, yes).await
         }
-        CertCommand::Revoke { reason, unlisted, holder: None, yes, serials } => {
+        CertCommand::Revoke { reason, unlisted, requester: None, yes, serials } => {
             records::revoke(host, &reason, unlisted, yes, &serials).await
         }
         CertCommand::Roots { crl, format } => {

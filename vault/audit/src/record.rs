@@ -11,7 +11,7 @@ use coffer_core::name::Folded;
 use coffer_core::state::command::{Actor, ObjectKind};
 use coffer_core::state::event::{Event, EventAction};
 use coffer_core::time::Timestamp;
-use coffer_pki::client::Holder;
+use coffer_pki::client::ClientName;
 use coffer_pki::issued::Record as Issued;
 
 const VERSION: u8 = 1;
@@ -321,7 +321,8 @@ impl Record {
         record.issued = issued.collect::<Option<_>>()?;
 
         if take_flag(rest)? {
-            record.actor.client = Some(Arc::new(Holder::new(take_text(rest)?, take_short(rest)?)));
+            record.actor.client =
+                Some(Arc::new(ClientName::new(take_text(rest)?, take_short(rest)?)));
         }
 
         record.times = u32::from_le_bytes(take(rest)?);
@@ -453,7 +454,7 @@ mod tests {
         let issued = vec![Arc::new(certificate(0)), Arc::new(certificate(1))];
         let with_issued = Record { issued, ..record.clone() };
         let client =
-            Actor { client: Some(Arc::new(Holder::new("laptop", &[0x4a, 0x3f]))), ..actor };
+            Actor { client: Some(Arc::new(ClientName::new("laptop", &[0x4a, 0x3f]))), ..actor };
         let [identity, login, binding, detail] =
             ["alice", "session 1", "shop admin shop-*", "logout"].map(str::to_owned);
         let attribution = Attribution { identity, login, binding, detail, note: Note::NONE };

@@ -24,7 +24,7 @@ pub use authority::{Authority, Ca, Phase, Replacement};
 pub use holding::{Holding, SharedCertificate, TaskCertificateReport, TaskCertificateRequest};
 pub use profile::{DEFAULT_PROFILE, Profile, ProfileSpec, Terms};
 pub use records::{Charge, Record, Records};
-pub use request::{CertificateRequest, Holder, Variables};
+pub use request::{CertificateRequest, Requester, Variables};
 
 /// A change to the workload CA, its profiles or its certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,7 +141,7 @@ impl Workload {
 
     /// Returns whether a task may keep its certificate.
     pub(crate) fn is_fresh(&self, record: &Record, now_secs: u64) -> bool {
-        let service = record.request.holder.service().and_then(|id| self.services.get(&id));
+        let service = record.request.requester.service().and_then(|id| self.services.get(&id));
         let profile = self.profiles.get(&record.request.profile);
         !record.is_replaced
             && service.is_none_or(|service| service.renewed < record.index)

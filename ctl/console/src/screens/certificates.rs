@@ -132,13 +132,13 @@ async fn timeline(
     Ok(Page::new(Section::Certificates, "Certificates", &page))
 }
 
-/// Returns the kind and name of an entry's holder.
-fn holder(entry: &v1::TimelineEntry) -> (&str, &str) {
-    entry.holder.split_once(' ').unwrap_or((&entry.holder, ""))
+/// Returns the kind and name of an entry's requester.
+fn requester(entry: &v1::TimelineEntry) -> (&str, &str) {
+    entry.requester.split_once(' ').unwrap_or((&entry.requester, ""))
 }
 
 fn link(entry: &v1::TimelineEntry) -> Option<String> {
-    match holder(entry) {
+    match requester(entry) {
         ("", _) => Some(url("certificates", &[("show", &entry.kind)])),
         (kind @ ("service" | "volume"), name) => Some(url(kind, &[("name", name)])),
         (page @ ("secret" | "config"), name) => Some(url(page, &[("name", name)])),
@@ -147,7 +147,7 @@ fn link(entry: &v1::TimelineEntry) -> Option<String> {
 }
 
 fn source(entry: &v1::TimelineEntry) -> String {
-    match holder(entry) {
+    match requester(entry) {
         ("", _) => "The first to expire".to_owned(),
         (kind @ ("secret" | "config"), _) => format!("Stored in a {kind}"),
         ("node", _) => "Node".to_owned(),
@@ -155,13 +155,13 @@ fn source(entry: &v1::TimelineEntry) -> String {
         ("API", _) => "Authority for logins".to_owned(),
         ("workloads", _) => "Authority for workloads".to_owned(),
         ("acme", key) => format!("Ordered with ACME key {key}"),
-        _ if entry.count > 1 => format!("First of {} in {}", number(entry.count), entry.holder),
-        _ => format!("Issued to {}", entry.holder),
+        _ if entry.count > 1 => format!("First of {} in {}", number(entry.count), entry.requester),
+        _ => format!("Issued to {}", entry.requester),
     }
 }
 
 fn suggested_fix(entry: &v1::TimelineEntry) -> String {
-    match holder(entry) {
+    match requester(entry) {
         (kind @ ("secret" | "config"), name) => {
             format!("coffer {kind} rotate {} FILE", quoted(name))
         }

@@ -14,7 +14,7 @@ pub(crate) enum ProfileCommand {
         .shop.example    any name below it\n\
         A pattern may contain {{.Service.Name}}, {{.Task.Slot}} and {{.Node.Hostname}}.\n\n\
         By default, certificates are for servers and last 7 days, or up to 30 on request\n\
-        (90 over ACME), and each holder may get 100 per hour.\n\nExamples:\n  \
+        (90 over ACME), and each requester may get 100 per hour.\n\nExamples:\n  \
         coffer cert profile create shop --dns .shop.example --ip 10.0.0.0/24\n  \
         coffer cert profile create db-users --dns '{{.Service.Name}}' --use client --cn service")]
     Create {
@@ -108,7 +108,7 @@ pub(crate) struct ProfileSettings {
     /// Add a SPIFFE ID in this trust domain to service certificates
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) trust_domain: Option<String>,
-    /// Number of certificates that one holder may get per hour from each manager
+    /// Number of certificates that one requester may get per hour from each manager
     #[arg(long, value_name = "COUNT")]
     pub(crate) per_hour: Option<u32>,
 }

@@ -21,7 +21,7 @@ use crate::out;
 const COLUMNS: &[Column] = &[
     shown("Serial", "SERIAL").abbreviated(),
     shown("Names", "NAMES"),
-    shown("Holder", "HOLDER"),
+    shown("Requester", "REQUESTER"),
     shown("Profile", "PROFILE").optional(),
     shown("Expires", "EXPIRES"),
     shown("Status", "STATUS"),
@@ -39,7 +39,7 @@ pub(super) struct CertDetails {
     serial: String,
     names: Vec<String>,
     profile: String,
-    holder: String,
+    requester: String,
     r#use: String,
     issued_at: String,
     expires_at: String,
@@ -57,7 +57,7 @@ impl From<Cert> for CertDetails {
             serial: cert.serial,
             names: cert.names,
             profile: cert.profile,
-            holder: cert.holder,
+            requester: cert.requester,
             r#use: cert.usage,
             issued_at: timestamp(cert.issued_at),
             expires_at: timestamp(cert.expires_at),
@@ -111,7 +111,7 @@ pub(super) async fn revoke(
     if !yes && io::stdin().is_terminal() {
         for serial in serials.iter().filter(|_| !is_unlisted) {
             let cert = client.inspect_cert(serial).await?;
-            out::error_line(format_args!("{serial}: {} ({})", cert.names.join(", "), cert.holder));
+            out::error_line(format_args!("{serial}: {} ({})", cert.names.join(", "), cert.requester));
         }
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
@@ -120,29 +120,29 @@ pub(super) async fn revoke(
             serial: serial.to_owned(),
             reason: reason.to_owned(),
             is_unlisted,
-            holder: String::new(),
+            requester: String::new(),
         };
         client.call(api::certs::REVOKE, request).await
     })
     .await
 }
 
-pub(super) async fn revoke_holder(
+pub(super) async fn revoke_requester(
     host: &Host,
     reason: String,
-    holder: &str,
+    requester: &str,
     yes: bool,
 ) -> Result<(), Failure> {
     if !yes && io::stdin().is_terminal() {
         confirm::ask(
             host,
-            &format!("Revoke every certificate of {holder}? This cannot be undone."),
+            &format!("Revoke every certificate of {requester}? This cannot be undone."),
         )?;
     }
     let request =
-        RevokeCertRequest { reason, holder: holder.to_owned(), ..RevokeCertRequest::default() };
+        RevokeCertRequest { reason, requester: requester.to_owned(), ..RevokeCertRequest::default() };
     Client::connect(host).await?.call(api::certs::REVOKE, request).await?;
-    Ok(out::progress(format_args!("Revoked the certificates of {holder}."))?)
+    Ok(out::progress(format_args!("Revoked the certificates of {requester}."))?)
 }
 
 /// Returns a filter's value. An empty one is an error, because the daemon would list everything,
@@ -161,7 +161,7 @@ fn row(cert: Cert) -> Row {
     plain_row(vec![
         cert.serial,
         cert.names.join(", "),
-        cert.holder,
+        cert.requester,
         cert.profile,
         format_relative_time(cert.expires_at),
         status,

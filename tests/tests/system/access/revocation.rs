@@ -79,7 +79,7 @@ fn acme_key_is_revoked_with_its_token_or_creator() {
 
         as_root(&node, "access rm ci");
         assert_refused(node.coffer(&["cert", "acme", "resume", &eab.id]), "may not use");
-        node.coffer(&["cert", "revoke", "--holder", &format!("acme {}", eab.id)]).assert_ok();
+        node.coffer(&["cert", "revoke", "--requester", &format!("acme {}", eab.id)]).assert_ok();
         assert!(!as_root(&node, "status").contains(&eab.id));
         assert_eq!(as_root(&node, "cert ls -q"), "");
     }

@@ -432,7 +432,7 @@ fn root_frees_the_certificate_records_of_a_team() {
     let refusal = std::iter::repeat_with(issue).find(|reply| reply.status != 200).unwrap();
     refusal.assert_refused(429, "too many unexpired certificates");
     assert!(is_reported());
-    let revoke = || node.coffer(&["cert", "revoke", "--holder", "user mallory"]);
+    let revoke = || node.coffer(&["cert", "revoke", "--requester", "user mallory"]);
     revoke().assert_success();
     assert!(!is_reported());
 

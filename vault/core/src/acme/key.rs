@@ -15,7 +15,7 @@ use crate::id::ObjectId;
 use crate::name::ServiceName;
 use crate::time::{Timestamp, format_duration};
 use crate::workload::limits::{PATTERNS_MAX, PROFILE_BYTES_MAX};
-use crate::workload::{CertificateRequest, Holder, Profile, Variables};
+use crate::workload::{CertificateRequest, Profile, Requester, Variables};
 
 /// The names and the number of accounts that a key allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -241,7 +241,7 @@ impl ExternalKey {
     pub(crate) fn request(&self, account: ObjectId, names: Vec<Name>) -> CertificateRequest {
         CertificateRequest {
             profile: self.spec.profile.clone(),
-            holder: Holder::Acme { key: self.id, account },
+            requester: Requester::Acme { key: self.id, account },
             owner: self
                 .creator
                 .as_ref()

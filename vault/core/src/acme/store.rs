@@ -15,7 +15,7 @@ use super::limits::{
 use super::{Account, ExternalKey, Order};
 use crate::id::ObjectId;
 use crate::workload::limits::SWEEP_BATCH;
-use crate::workload::{Holder, Records};
+use crate::workload::{Records, Requester};
 
 /// The estimated memory of each object, including its spent nonces or its certificate chain.
 const KEY_BYTES: usize = 32 << 10;
@@ -148,7 +148,7 @@ impl Acme {
         // The records are ordered by expiry, so each account's last certificate wins.
         let mut used_until = BTreeMap::new();
         for record in certificates.after(None).filter(|record| !record.is_future(now_secs)) {
-            if let Holder::Acme { account, .. } = record.request.holder {
+            if let Requester::Acme { account, .. } = record.request.requester {
                 used_until.insert(account, record.expiry_secs.max(now_secs));
             }
         }

@@ -57,7 +57,9 @@ pub fn full_limits(state: &State) -> Vec<FullLimit> {
             state.workload().records.usage_by_owner(),
             OWNER_RECORD_BYTES_MAX,
             ALL_TEAMS_RECORD_BYTES_MAX,
-            |owner| format!("stop their source, then run: coffer cert revoke --holder '{owner}'"),
+            |owner| {
+                format!("stop their source, then run: coffer cert revoke --requester '{owner}'")
+            },
         ),
         FullLimit::check_shares(
             "ACME keys and orders",

@@ -58,7 +58,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
         warnings.push(warning(
             false,
             format!("certificates for these names expire soon and have not been renewed: {list}"),
-            "find their holders with coffer cert ls; then renew them, or revoke those that are no longer needed",
+            "find their requesters with coffer cert ls; then renew them, or revoke those that are no longer needed",
             Topic::for_objects("certificates-overdue", &names),
         ));
     }
@@ -98,7 +98,7 @@ pub(super) fn warn_about_acme_keys(problems: &CertificateProblems, warnings: &mu
         warnings.push(warning(
             false,
             format!("these ACME keys were revoked or removed, but their certificates are still valid: {list}"),
-            format!("give your own clients a new key, and then run: coffer cert revoke --holder 'acme {first}'"),
+            format!("give your own clients a new key, and then run: coffer cert revoke --requester 'acme {first}'"),
             Topic::for_objects("acme-keys-revoked", &revoked),
         ));
     }

@@ -9,7 +9,7 @@ use crate::access::{Kind, Permissions, Verb};
 use crate::limits::ROOT_WARN_SECS;
 use crate::state::State;
 use crate::workload::limits::SIGNER_WARN_SECS;
-use crate::workload::{Holder, Record};
+use crate::workload::{Record, Requester};
 
 /// The number of ACME certificates, and of those issued by hand, that are listed.
 const ISSUED_MAX: usize = 10_000;
@@ -26,7 +26,7 @@ pub struct TimelineEntry {
     /// Empty if the entry stands for all healthy certificates of its kind.
     pub name: String,
     /// The object or identity that has the certificate, such as `secret web-tls`.
-    pub holder: String,
+    pub requester: String,
     pub validity: Validity,
     pub is_automatic: bool,
     pub needs_attention: bool,
@@ -88,7 +88,7 @@ impl Timeline {
             }
             let total = routine.map(|entry| entry.count).sum();
             if let Some(first) = self.entries.iter_mut().find(|entry| is_routine(entry)) {
-                (first.name, first.holder, first.count) = (String::new(), String::new(), total);
+                (first.name, first.requester, first.count) = (String::new(), String::new(), total);
             }
             let mut is_first = true;
             self.entries.retain(|entry| !is_routine(entry) || std::mem::take(&mut is_first));
@@ -100,10 +100,10 @@ impl Timeline {
         let bundle = cluster.bundle();
         let roots = bundle.split_inclusive("-----END CERTIFICATE-----");
         let api = cluster.api_root.iter().map(|root| ("API root", "API", &*root.certificate));
-        for (name, holder, pem) in roots.map(|pem| ("Cluster root", "cluster", pem)).chain(api) {
+        for (name, requester, pem) in roots.map(|pem| ("Cluster root", "cluster", pem)).chain(api) {
             let Some(validity) = Validity::from_first_certificate(pem.as_bytes()) else { continue };
             let needs_attention = self.remaining_secs(validity) < ROOT_WARN_SECS;
-            let root = entry("authority", name, holder, validity);
+            let root = entry("authority", name, requester, validity);
             self.entries.push(TimelineEntry { needs_attention, ..root });
         }
     }
@@ -177,10 +177,10 @@ impl Timeline {
         let mut manual = BTreeMap::new();
 
         for record in state.workload().records.after(None) {
-            let latest = match record.request.holder {
-                Holder::Acme { .. } => &mut acme,
-                Holder::User => &mut manual,
-                Holder::Service { .. } | Holder::Task { .. } => continue,
+            let latest = match record.request.requester {
+                Requester::Acme { .. } => &mut acme,
+                Requester::User => &mut manual,
+                Requester::Service { .. } | Requester::Task { .. } => continue,
             };
 
             let is_in_use = state.certificate_status(record, self.now_secs).is_in_use();
@@ -199,7 +199,7 @@ impl Timeline {
         for (kind, records) in [("acme", acme), ("issued", manual)] {
             self.entries.extend(records.into_values().map(|record| TimelineEntry {
                 needs_attention: record.is_overdue(self.now_secs),
-                ..record_entry(kind, record, &record.request.holder_name())
+                ..record_entry(kind, record, &record.request.requester_name())
             }));
         }
     }
@@ -209,11 +209,11 @@ impl Timeline {
     }
 }
 
-fn entry(kind: &'static str, name: &str, holder: &str, validity: Validity) -> TimelineEntry {
+fn entry(kind: &'static str, name: &str, requester: &str, validity: Validity) -> TimelineEntry {
     TimelineEntry {
         kind,
         name: name.to_owned(),
-        holder: holder.to_owned(),
+        requester: requester.to_owned(),
         validity,
         is_automatic: false,
         needs_attention: false,
@@ -221,13 +221,13 @@ fn entry(kind: &'static str, name: &str, holder: &str, validity: Validity) -> Ti
     }
 }
 
-fn record_entry(kind: &'static str, record: &Record, holder: &str) -> TimelineEntry {
+fn record_entry(kind: &'static str, record: &Record, requester: &str) -> TimelineEntry {
     let name = record.request.names.first();
     let name = name.map_or_else(|| record.serial.to_string(), ToString::to_string);
     let validity =
         Validity { not_before_secs: record.issued_secs, not_after_secs: record.expiry_secs };
-    let is_automatic = record.request.holder != Holder::User;
-    TimelineEntry { is_automatic, ..entry(kind, &name, holder, validity) }
+    let is_automatic = record.request.requester != Requester::User;
+    TimelineEntry { is_automatic, ..entry(kind, &name, requester, validity) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The phases that one holder goes through when it gets new values.
+//! The phases that one requester goes through when it gets new values.
 //!
 //! A restart takes it through `Idle`, `Owed`, `Proving`, `Watched`, `Proven` and back to `Idle`. A
 //! signal, or a start by someone else, skips `Owed`. A running holder can go to `Failing` from any

@@ -11,7 +11,7 @@ pub mod refusal_label;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use coffer_pki::client::Holder;
+use coffer_pki::client::ClientName;
 use coffer_pki::public;
 use coffer_pki::rotation::Generation;
 
@@ -63,7 +63,7 @@ pub struct Actor {
     /// correctly.
     pub node: Option<NodeId>,
     /// The holder of the client certificate, for a remote call.
-    pub client: Option<Arc<Holder>>,
+    pub client: Option<Arc<ClientName>>,
     /// The kind of caller, as determined by the manager that received the call. `None` is never
     /// treated as root.
     pub caller: Option<Caller>,

@@ -18,8 +18,8 @@ use crate::time::Timestamp;
 use crate::words::truncated_list;
 use crate::workload::limits::{CAS_MAX, PROFILES_MAX};
 use crate::workload::{
-    Authority, Ca, CertAction, CertificateRequest, Charge, DEFAULT_PROFILE, Holder, Phase, Profile,
-    Record, Replacement, SharedCertificate, StoredKey, Workload,
+    Authority, Ca, CertAction, CertificateRequest, Charge, DEFAULT_PROFILE, Phase, Profile, Record,
+    Replacement, Requester, SharedCertificate, StoredKey, Workload,
 };
 pub use progress::{Blocker, CertificateProblems, CertificateStatus};
 pub use tasks::{TaskCertificatePlan, TaskCertificateState};
@@ -67,7 +67,7 @@ impl State {
         action: &CertAction,
     ) -> Vec<RequiredPermission> {
         match action {
-            CertAction::Record(record, None) if record.request.holder == Holder::User => {
+            CertAction::Record(record, None) if record.request.requester == Requester::User => {
                 let CertificateRequest { profile, variables, .. } = &record.request;
                 RequiredPermission::to_certify(profile, variables.service.as_deref()).collect()
             }
@@ -167,7 +167,7 @@ impl State {
         let Record { request, serial, .. } = &record;
         let profile = self.workload.profile(&request.profile)?;
         profile.check_request(request)?;
-        if let Holder::Task { task, node, .. } = request.holder {
+        if let Requester::Task { task, node, .. } = request.requester {
             self.task_on(node, task)?;
         }
 
@@ -185,7 +185,7 @@ impl State {
             request,
             format!(
                 "issued certificate {serial} to {} from profile {} until {} for {}",
-                request.holder_name(),
+                request.requester_name(),
                 request.profile,
                 until.to_second(),
                 request.names_text()
@@ -204,7 +204,7 @@ impl State {
         shared: SharedCertificate,
         key: Sealed,
     ) -> Result<(), Refusal> {
-        let Holder::Service { service, grant } = record.request.holder else {
+        let Requester::Service { service, grant } = record.request.requester else {
             return Err(Refusal::OutOfSequence);
         };
         let old = self.workload.shared.get(&(service, grant)).cloned();
@@ -238,10 +238,12 @@ impl State {
         }
 
         let request = &record.request;
-        let holder = request.holder_name();
+        let requester = request.requester_name();
         let names = request.names_text();
-        let detail =
-            format!("revoked certificate {serial} of {holder} ({}) for {names}", reason.as_str());
+        let detail = format!(
+            "revoked certificate {serial} of {requester} ({}) for {names}",
+            reason.as_str()
+        );
         stamp.audit_kind = Some(ClusterAction::CertificateRevoked);
         stamp.audit_certificate(request, detail);
 
@@ -249,7 +251,7 @@ impl State {
         self.workload_mut().records.update(serial, |record| record.revoked = revoked);
         self.workload_mut().revocation_index = stamp.index;
 
-        let service = request.holder.service();
+        let service = request.requester.service();
         if let Some(id) = service.filter(|id| self.services.get(id.object()).is_some()) {
             self.workload_mut().services.entry(id).or_default().changed = stamp.index;
             self.delivery_index = stamp.index;
@@ -274,7 +276,7 @@ impl State {
 
     /// Returns the quota that a new certificate counts against.
     pub fn charge_for(&self, request: &CertificateRequest) -> Charge {
-        if request.holder.service().is_some() || request.owner.is_empty() {
+        if request.requester.service().is_some() || request.owner.is_empty() {
             return Charge::Owner;
         }
         self.policy.team_with_lead(request.scope()).cloned().map_or(Charge::Owner, Charge::Team)

@@ -33,7 +33,7 @@ pub const GUARANTEED_RECORD_BYTES: usize = 64 << 20;
 /// The share available to one team or user.
 pub const OWNER_RECORD_BYTES_MAX: usize = 32 << 20;
 /// The share available to one service, ACME key or member of a team.
-pub const HOLDER_RECORD_BYTES_MAX: usize = 16 << 20;
+pub const REQUESTER_RECORD_BYTES_MAX: usize = 16 << 20;
 /// The share available to one ACME account.
 pub const ACCOUNT_RECORD_BYTES_MAX: usize = 2 << 20;
 /// Records of expired certificates are kept for this long, or until they fill this much memory.

@@ -6,7 +6,7 @@ use super::limits::{
     ACME_TTL_DEFAULT_SECS, COMMON_NAME_BYTES_MAX, MAX_TTL_DEFAULT_SECS, PATTERNS_MAX,
     PER_HOUR_DEFAULT, PROFILE_BYTES_MAX, TTL_DEFAULT_SECS, TTL_MAX_SECS, TTL_MIN_SECS,
 };
-use super::request::{CertificateRequest, Holder, SERVICE, Variables};
+use super::request::{CertificateRequest, Requester, SERVICE, Variables};
 use crate::access::{AccessRefusal, Network, RefusalKind};
 use crate::name::{SecretName, ServiceName};
 use crate::time::format_duration;
@@ -283,7 +283,7 @@ impl Profile {
 
     /// Returns the default and the maximum lifetime for a request, in seconds.
     fn lifetimes(&self, request: &CertificateRequest) -> (u64, u64) {
-        let (default, max) = if matches!(request.holder, Holder::Acme { .. }) {
+        let (default, max) = if matches!(request.requester, Requester::Acme { .. }) {
             (ACME_TTL_DEFAULT_SECS, ACME_TTL_DEFAULT_SECS)
         } else {
             (TTL_DEFAULT_SECS, MAX_TTL_DEFAULT_SECS)

@@ -11,10 +11,10 @@ use imbl::{OrdMap, OrdSet};
 use super::Authority;
 use super::limits::{
     ACCOUNT_RECORD_BYTES_MAX, ALL_TEAMS_RECORD_BYTES_MAX, EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS,
-    GUARANTEED_RECORD_BYTES, HOLDER_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX,
-    RENEWAL_MIN_SECS, SWEEP_BATCH, TTL_MAX_SECS,
+    GUARANTEED_RECORD_BYTES, OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX, RENEWAL_MIN_SECS,
+    REQUESTER_RECORD_BYTES_MAX, SWEEP_BATCH, TTL_MAX_SECS,
 };
-use super::request::{CertificateRequest, Holder, Variables};
+use super::request::{CertificateRequest, Requester, Variables};
 use crate::access::{AccessRefusal, Names, RefusalKind, SubjectName, add_authors};
 use crate::id::{ObjectId, TaskId};
 
@@ -67,8 +67,8 @@ impl Record {
             key: KeyDigest::from_bytes([0; 32]),
             request: CertificateRequest {
                 profile: String::new(),
-                holder: Holder::User,
-                owner: "an unknown holder".to_owned(),
+                requester: Requester::User,
+                owner: "an unknown requester".to_owned(),
                 variables: Variables::default(),
                 names: Vec::new(),
                 usage: None,
@@ -130,16 +130,16 @@ impl Record {
 
     /// Returns whether the certificate belongs to a team, user, service or ACME key, given as in
     /// `team shop-*`.
-    pub fn belongs_to(&self, holder: &str) -> bool {
-        self.request.owner == holder
-            || self.payer() == holder
-            || self.request.holder_name() == holder
-            || self.request.account().is_some_and(|account| account == holder)
+    pub fn belongs_to(&self, requester: &str) -> bool {
+        self.request.owner == requester
+            || self.payer() == requester
+            || self.request.requester_name() == requester
+            || self.request.account().is_some_and(|account| account == requester)
     }
 
     /// Returns whether the record may be dropped once it is replaced.
     fn is_disposable(&self) -> bool {
-        self.request.holder.service().is_some()
+        self.request.requester.service().is_some()
             && self.revoked.is_none()
             && !self.is_archived
             && self.charge != Charge::Released
@@ -156,7 +156,7 @@ impl Record {
 
     /// Returns the task and grant, if this is the latest certificate for a task's own key.
     fn latest_of_task(&self) -> Option<(TaskId, ObjectId)> {
-        let Holder::Task { task, grant, .. } = self.request.holder else { return None };
+        let Requester::Task { task, grant, .. } = self.request.requester else { return None };
         (!self.is_replaced).then_some((task, grant))
     }
 
@@ -172,15 +172,16 @@ impl Record {
         }
 
         totals.push((Total::Charged(self.issuer), usize::MAX));
-        if let Holder::Acme { account, .. } = self.request.holder {
+        if let Requester::Acme { account, .. } = self.request.requester {
             totals.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
         }
-        totals
-            .extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
+        totals.extend(
+            self.request.account().map(|name| (Total::Of(name), REQUESTER_RECORD_BYTES_MAX)),
+        );
         if let Charge::Team(team) = &self.charge {
             totals.push((
                 Total::Of(format!("{} in team {team}", self.request.owner)),
-                HOLDER_RECORD_BYTES_MAX,
+                REQUESTER_RECORD_BYTES_MAX,
             ));
         }
 
@@ -327,7 +328,7 @@ impl Records {
             let spare = self.used_bytes(&Total::Evictable(name.to_owned()));
             if self.used_bytes(&total).saturating_sub(spare).saturating_add(bytes) > max {
                 return Err(RefusalKind::Full.with_message(format!(
-                    "{} has too many unexpired certificates: their records fill its share of {} MiB. Wait until some expire, or ask an admin to free the space: coffer cert revoke --holder",
+                    "{} has too many unexpired certificates: their records fill its share of {} MiB. Wait until some expire, or ask an admin to free the space: coffer cert revoke --requester",
                     if name.is_empty() { "root" } else { name },
                     max.div_ceil(1 << 20)
 )));
@@ -366,18 +367,18 @@ impl Records {
     }
 
     /// Remembers the authors of a service that is being removed, if it has any records.
-    pub(crate) fn keep_authors(&mut self, holder: String, authors: &[SubjectName]) {
-        if !authors.is_empty() && self.used_bytes(&Total::Of(holder.clone())) > 0 {
-            add_authors(self.former_authors.entry(holder).or_default(), authors);
+    pub(crate) fn keep_authors(&mut self, requester: String, authors: &[SubjectName]) {
+        if !authors.is_empty() && self.used_bytes(&Total::Of(requester.clone())) > 0 {
+            add_authors(self.former_authors.entry(requester).or_default(), authors);
         }
     }
 
     fn forget_unused_authors(&mut self, record: &Record) {
         if !self.former_authors.is_empty()
-            && let Some(holder) = record.request.account()
-            && self.used_bytes(&Total::Of(holder.clone())) == 0
+            && let Some(requester) = record.request.account()
+            && self.used_bytes(&Total::Of(requester.clone())) == 0
         {
-            self.former_authors.remove(&holder);
+            self.former_authors.remove(&requester);
         }
     }
 

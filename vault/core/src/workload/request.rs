@@ -12,7 +12,7 @@ const HOSTNAME: &str = "{{.Node.Hostname}}";
 
 /// The recipient of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Holder {
+pub enum Requester {
     /// All tasks of a service. `grant` is a digest of what its spec asks for.
     Service {
         service: ServiceId,
@@ -47,7 +47,7 @@ pub struct Variables {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateRequest {
     pub profile: String,
-    pub holder: Holder,
+    pub requester: Requester,
     /// The quota that the certificate counts against: `team PREFIX` or `user NAME`. It is empty for
     /// root, and for root's services that belong to no team.
     pub owner: String,
@@ -60,7 +60,7 @@ pub struct CertificateRequest {
     pub replaces: Option<Serial>,
 }
 
-impl Holder {
+impl Requester {
     pub fn service(&self) -> Option<ServiceId> {
         match self {
             Self::Service { service, .. } | Self::Task { service, .. } => Some(*service),
@@ -107,27 +107,27 @@ impl CertificateRequest {
         self.variables.service.as_deref().unwrap_or(&self.profile)
     }
 
-    /// Describes the holder, as in `task web.2`.
-    pub fn holder_name(&self) -> String {
+    /// Describes the requester, as in `task web.2`.
+    pub fn requester_name(&self) -> String {
         let service = self.scope();
-        match (&self.holder, self.variables.slot) {
-            (Holder::Service { .. }, _) => format!("service {service}"),
-            (Holder::Task { .. }, Some(slot @ 1..)) => format!("task {service}.{slot}"),
-            (Holder::Task { node, .. }, _) => format!("task {service}.{node}"),
-            (Holder::User, _) if self.owner.is_empty() => "user root".to_owned(),
-            (Holder::User, _) => self.owner.clone(),
-            (Holder::Acme { key, .. }, _) => format!("acme {key}"),
+        match (&self.requester, self.variables.slot) {
+            (Requester::Service { .. }, _) => format!("service {service}"),
+            (Requester::Task { .. }, Some(slot @ 1..)) => format!("task {service}.{slot}"),
+            (Requester::Task { node, .. }, _) => format!("task {service}.{node}"),
+            (Requester::User, _) if self.owner.is_empty() => "user root".to_owned(),
+            (Requester::User, _) => self.owner.clone(),
+            (Requester::Acme { key, .. }, _) => format!("acme {key}"),
         }
     }
 
     /// Returns the service or ACME key, which has a quota of its own within its owner's.
     pub(crate) fn account(&self) -> Option<String> {
-        match self.holder {
-            Holder::Service { .. } | Holder::Task { .. } => {
+        match self.requester {
+            Requester::Service { .. } | Requester::Task { .. } => {
                 Some(format!("service {}", self.scope()))
             }
-            Holder::Acme { .. } => Some(self.holder_name()),
-            Holder::User => None,
+            Requester::Acme { .. } => Some(self.requester_name()),
+            Requester::User => None,
         }
     }
 

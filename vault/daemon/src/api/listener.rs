@@ -13,7 +13,7 @@ use std::time::Duration;
 use coffer_core::cluster::balancer::Source;
 use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use coffer_os::{accounting_uid, login_user};
-use coffer_pki::client::Holder;
+use coffer_pki::client::ClientName;
 use coffer_pki::public::KeyDigest;
 use coffer_tls::cork::Corked;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -88,7 +88,7 @@ impl Peer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
     /// A certificate issued by `--tls-ca`.
-    Certificate(Arc<Holder>),
+    Certificate(Arc<ClientName>),
     /// A client key or a bearer token, which may belong to a login session.
     Key(KeyDigest),
     /// No credential. An ACME client signs each request instead.

@@ -10,7 +10,7 @@ use coffer_audit::{Audit, Filter, Page, Record, Span};
 use coffer_core::audit::Log;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::time::Timestamp;
-use coffer_pki::client::Holder;
+use coffer_pki::client::ClientName;
 use coffer_pki::issued::Subject;
 use coffer_proto::v1;
 use coffer_proto::v1::audit_relay_client::AuditRelayClient;
@@ -139,7 +139,7 @@ fn encode_record(record: Record) -> v1::AuditRecord {
         node: record.actor.node.map_or_else(String::new, |node| node.to_string()),
         times: record.times.into(),
         client: client.map_or_else(String::new, |client| client.name().to_owned()),
-        client_serial: client.map_or_else(String::new, Holder::serial_text),
+        client_serial: client.map_or_else(String::new, ClientName::serial_text),
         address,
         balancer: record.actor.balancer.map_or_else(String::new, |address| address.to_string()),
         note: record.actor.note.as_str().to_owned(),

@@ -78,7 +78,9 @@ impl Controller for WorkloadCa {
 mod tests {
     use coffer_core::cluster::hold::TimeChange;
     use coffer_core::limits::HOLD_NS;
-    use coffer_core::workload::{CertificateRequest, DEFAULT_PROFILE, Holder, Record, Variables};
+    use coffer_core::workload::{
+        CertificateRequest, DEFAULT_PROFILE, Record, Requester, Variables,
+    };
     use coffer_pki::public::KeyDigest;
     use coffer_pki::workload::{Name, Serial};
 
@@ -96,7 +98,7 @@ mod tests {
             key: KeyDigest::from_bytes([1; 32]),
             request: CertificateRequest {
                 profile: DEFAULT_PROFILE.into(),
-                holder: Holder::User,
+                requester: Requester::User,
                 owner: String::new(),
                 variables: Variables { service: Some("web".into()), ..Variables::default() },
                 names: vec![Name::parse("web").unwrap()],

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use coffer_core::health::ApiFacts;
-use coffer_pki::client::Holder;
+use coffer_pki::client::ClientName;
 use coffer_pki::public::{KEY_DIGEST_BYTES, KeyDigest};
 use parking_lot::Mutex;
 
@@ -27,7 +27,7 @@ pub struct Clients(Mutex<ClientsState>);
 struct ClientsState {
     local_keys: VecDeque<KeyDigest>,
     peer_keys: VecDeque<KeyDigest>,
-    without_purpose: VecDeque<(Holder, Instant)>,
+    without_purpose: VecDeque<(ClientName, Instant)>,
     problem: Option<String>,
     status: PortStatus,
     custom_issuer: Option<String>,
@@ -155,9 +155,9 @@ impl Clients {
     }
 
     /// Records a client whose certificate does not specify an extended key usage.
-    pub fn record_missing_key_usage(&self, holder: &Holder) {
-        let client = (holder.clone(), Instant::now());
-        let is_same = |existing: &(Holder, Instant)| existing.0 == *holder;
+    pub fn record_missing_key_usage(&self, name: &ClientName) {
+        let client = (name.clone(), Instant::now());
+        let is_same = |existing: &(ClientName, Instant)| existing.0 == *name;
         push_bounded(&mut self.0.lock().without_purpose, client, WITHOUT_PURPOSE_MAX, is_same);
     }
 
@@ -177,8 +177,8 @@ impl Clients {
             .iter()
             .rev()
             .filter(|(_, time)| time.elapsed() < WARNING_DURATION);
-        let describe = |(holder, _): &(Holder, Instant)| {
-            format!("{} (serial number {})", holder.name(), holder.serial_text()).trim().to_owned()
+        let describe = |(name, _): &(ClientName, Instant)| {
+            format!("{} (serial number {})", name.name(), name.serial_text()).trim().to_owned()
         };
         ApiFacts {
             without_purpose: recent.map(describe).collect(),
@@ -221,11 +221,11 @@ mod tests {
     fn repeat_client_is_listed_once() {
         let clients = Clients::default();
         for _ in 0..3 {
-            clients.record_missing_key_usage(&Holder::new("laptop", &[0x4a]));
+            clients.record_missing_key_usage(&ClientName::new("laptop", &[0x4a]));
         }
         assert_eq!(clients.facts().without_purpose, ["laptop (serial number 4A)"]);
         for n in 0..u8::MAX {
-            clients.record_missing_key_usage(&Holder::new("", &[n]));
+            clients.record_missing_key_usage(&ClientName::new("", &[n]));
         }
         assert_eq!(clients.facts().without_purpose.len(), WITHOUT_PURPOSE_MAX);
     }

@@ -14,7 +14,7 @@ use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::workload::limits::SWEEP_BATCH;
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Record, Terms,
+    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Record, Requester, Terms,
     Variables, Workload,
 };
 use coffer_memory::Guarded;
@@ -223,7 +223,7 @@ impl Manager {
 
         let request = CertificateRequest {
             profile: params.profile.clone(),
-            holder: Holder::User,
+            requester: Requester::User,
             owner,
             names: if params.names.is_empty() {
                 profile.default_names(&variables)
@@ -243,7 +243,7 @@ impl Manager {
         }
     }
 
-    /// Checks a request against its profile and its holder's limits, and signs it.
+    /// Checks a request against its profile and its requester's limits, and signs it.
     pub fn sign_certificate(
         &self,
         state: &State,
@@ -275,7 +275,7 @@ impl Manager {
 
         // ACME's `notAfter` is the last valid second, whereas a lifetime ends just before it.
         let has_not_after =
-            matches!(request.holder, Holder::Acme { .. }) && request.ttl_secs.is_some();
+            matches!(request.requester, Requester::Acme { .. }) && request.ttl_secs.is_some();
         let plan = LeafPlan {
             ttl_secs: terms.ttl_secs + u64::from(has_not_after),
             ..leaf_plan(&record, &terms)

@@ -19,7 +19,7 @@ use coffer_core::state::command::{
     TaskReport, UpdateObject, UseEpoch,
 };
 use coffer_core::time::Timestamp;
-use coffer_pki::client::Holder;
+use coffer_pki::client::ClientName;
 use coffer_pki::rotation::Generation;
 use coffer_proto::stored::command::Action as Stored;
 use coffer_proto::{bound, stored};
@@ -92,7 +92,7 @@ fn decode_actor(actor: stored::Actor) -> Result<Actor, CodecError> {
         call: call.try_into().map_err(|_| CodecError::Range { field: "call" })?,
         node: (!node.is_empty()).then(|| NodeId::parse(&node)).transpose()?,
         caller: decode_caller(caller),
-        client: is_remote.then(|| Arc::new(Holder::new(&client, &serial))),
+        client: is_remote.then(|| Arc::new(ClientName::new(&client, &serial))),
         key: (!key.is_empty()).then(|| access::decode_key(&key)).transpose()?,
         address: address.parse().ok(),
         balancer: balancer.parse().ok(),
@@ -689,7 +689,9 @@ mod tests {
 
     #[test]
     fn actor_round_trip_preserves_client_certificate() {
-        for client in [Some(Holder::new("laptop", &[0x4a])), Some(Holder::new("", &[0])), None] {
+        for client in
+            [Some(ClientName::new("laptop", &[0x4a])), Some(ClientName::new("", &[0])), None]
+        {
             let actor = Actor { client: client.map(Arc::new), ..Actor::CLUSTER };
             assert_eq!(decode_actor(encode_actor(&actor)).ok(), Some(actor));
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId};
 use coffer_core::keys::seal::Sealed;
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, Charge, Holder, Holding, Phase, Profile,
-    ProfileSpec, Record, Replacement, ServiceRevision, SharedCertificate, StoredKey,
+    Authority, Ca, CertAction, CertificateRequest, Charge, Holding, Phase, Profile, ProfileSpec,
+    Record, Replacement, Requester, ServiceRevision, SharedCertificate, StoredKey,
     TaskCertificateReport, Variables, Workload,
 };
 use coffer_pki::workload::{Name, Reason, Revocation, Serial, Usage};
@@ -138,9 +138,9 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
         Part::Holding(stored::CertReport { at_secs, loaded, ..encode_report(&holding.report) })
     });
 
-    let authors = workload.records.former_authors.iter().map(|(holder, authors)| {
+    let authors = workload.records.former_authors.iter().map(|(requester, authors)| {
         Part::FormerAuthors(stored::FormerAuthors {
-            holder: holder.clone(),
+            requester: requester.clone(),
             authors: authors.iter().map(ToString::to_string).collect(),
         })
     });
@@ -189,8 +189,8 @@ pub(super) fn restore(
                 .services
                 .insert(ServiceId::parse(&service)?, ServiceRevision { changed, renewed });
         }
-        Part::FormerAuthors(stored::FormerAuthors { holder, authors }) => {
-            workload.records.former_authors.insert(holder, access::decode_subjects(&authors)?);
+        Part::FormerAuthors(stored::FormerAuthors { requester, authors }) => {
+            workload.records.former_authors.insert(requester, access::decode_subjects(&authors)?);
         }
         Part::Holding(report) => {
             let loaded = report.loaded.as_deref().map(decode_serial).transpose()?;
@@ -205,21 +205,21 @@ pub(super) fn restore(
 
 pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
     let request = &record.request;
-    let (holder_kind, holder) = match request.holder {
-        Holder::User => (0, Vec::new()),
-        Holder::Service { service, grant } => (1, vec![service.object(), grant]),
-        Holder::Task { service, grant, task, node } => {
+    let (requester_kind, requester) = match request.requester {
+        Requester::User => (0, Vec::new()),
+        Requester::Service { service, grant } => (1, vec![service.object(), grant]),
+        Requester::Task { service, grant, task, node } => {
             (2, vec![service.object(), grant, task.object(), node.object()])
         }
-        Holder::Acme { key, account } => (3, vec![key, account]),
+        Requester::Acme { key, account } => (3, vec![key, account]),
     };
     stored::CertRecord {
         serial: encode_serial(record.serial),
         issuer: record.issuer.to_string(),
         key: record.key.bytes().to_vec(),
         profile: request.profile.clone(),
-        holder_kind,
-        holder: holder.iter().map(ToString::to_string).collect(),
+        requester_kind,
+        requester: requester.iter().map(ToString::to_string).collect(),
         owner: request.owner.clone(),
         service: request.variables.service.clone(),
         slot: request.variables.slot,
@@ -247,15 +247,15 @@ pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
 
 pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecError> {
     let ids: Vec<_> =
-        record.holder.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
-    let holder = match (record.holder_kind, &ids[..]) {
-        (0, []) => Holder::User,
-        (1, &[service, grant]) => Holder::Service { service: service.into(), grant },
+        record.requester.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
+    let requester = match (record.requester_kind, &ids[..]) {
+        (0, []) => Requester::User,
+        (1, &[service, grant]) => Requester::Service { service: service.into(), grant },
         (2, &[service, grant, task, node]) => {
-            Holder::Task { service: service.into(), grant, task: task.into(), node: node.into() }
+            Requester::Task { service: service.into(), grant, task: task.into(), node: node.into() }
         }
-        (3, &[key, account]) => Holder::Acme { key, account },
-        _ => return Err(CodecError::Range { field: "holder" }),
+        (3, &[key, account]) => Requester::Acme { key, account },
+        _ => return Err(CodecError::Range { field: "requester" }),
     };
 
     let address =
@@ -270,7 +270,7 @@ pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecE
         key: access::decode_key(&record.key)?,
         request: CertificateRequest {
             profile: record.profile,
-            holder,
+            requester,
             owner: record.owner,
             variables: Variables { service, slot, hostname, address },
             names: require_in_range(

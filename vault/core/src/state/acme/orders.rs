@@ -9,7 +9,7 @@ use crate::acme::{Account, ExternalKey, Order};
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::words::truncated_list;
-use crate::workload::{CertificateRequest, Holder, Record};
+use crate::workload::{CertificateRequest, Record, Requester};
 
 /// The number of rejected identifiers, and of allowed patterns, that an error lists.
 const NAMES_SHOWN: usize = 10;
@@ -107,7 +107,7 @@ impl State {
         new: &CertificateRequest,
     ) -> Result<Option<Serial>, Problem> {
         let Some(old) = self.acme_certificate(id) else { return Ok(None) };
-        let (kind, reason) = if old.request.holder != new.holder {
+        let (kind, reason) = if old.request.requester != new.requester {
             (ProblemKind::Unauthorized, "belongs to another account")
         } else if !old.request.names.iter().any(|name| new.names.contains(name)) {
             (ProblemKind::Malformed, "has no name in common with this order")
@@ -131,7 +131,7 @@ impl State {
     /// Returns a certificate's record if it was issued over ACME.
     pub(super) fn acme_record(&self, serial: Serial) -> Option<&Record> {
         let record = self.workload.certificate(serial)?;
-        matches!(record.request.holder, Holder::Acme { .. }).then_some(record)
+        matches!(record.request.requester, Requester::Acme { .. }).then_some(record)
     }
 }
 

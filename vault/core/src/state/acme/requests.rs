@@ -12,7 +12,7 @@ use crate::id::ObjectId;
 use crate::keys::seal::{Plaintext, wipe_stack};
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::workload::{CertificateRequest, Holder};
+use crate::workload::{CertificateRequest, Requester};
 
 /// The sender of a request whose signature, URL and nonce have been verified.
 pub struct AcmeSender<'a> {
@@ -171,8 +171,8 @@ impl State {
                 find_order(order)?.chain.clone().ok_or_else(Problem::not_found)?,
             )),
             Operation::Revoke { certificate, reason } => {
-                let holder = Holder::Acme { key: account.external_key, account: account.id };
-                self.plan_revocation(&certificate, reason, &account.key, Some(&holder))?
+                let requester = Requester::Acme { key: account.external_key, account: account.id };
+                self.plan_revocation(&certificate, reason, &account.key, Some(&requester))?
             }
         })
     }
@@ -208,11 +208,11 @@ impl State {
         certificate: &[u8],
         reason: Reason,
         signer: &AccountKey,
-        holder: Option<&Holder>,
+        requester: Option<&Requester>,
     ) -> Result<AcmePlan, Problem> {
         let record =
             Summary::from_der(certificate).and_then(|summary| self.acme_record(summary.serial?));
-        match record.filter(|record| record.key == signer.digest() || holder == Some(&record.request.holder)) {
+        match record.filter(|record| record.key == signer.digest() || requester == Some(&record.request.requester)) {
             None => Err(ProblemKind::Unauthorized.with_detail(
                 "sign with the account that ordered this certificate or with the certificate's key, or use: coffer cert revoke",
             )),

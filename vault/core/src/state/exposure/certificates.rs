@@ -10,7 +10,7 @@ use crate::exposure::{Case, Item, ItemKind, Reason, Subject};
 use crate::id::ServiceId;
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::workload::{Holder, Record};
+use crate::workload::{Record, Requester};
 
 /// How far a certificate's date, which comes from a manager's clock, may be from the cluster's
 /// time.
@@ -27,7 +27,7 @@ struct Search<'a> {
 }
 
 impl State {
-    /// Returns an entry for each holder of such certificates.
+    /// Returns an entry for each requester of such certificates.
     pub(super) fn exposed_certificates(
         &self,
         subject: &Subject,
@@ -48,19 +48,20 @@ impl State {
         let mut entries = BTreeMap::new();
         for record in self.workload.records.after(None) {
             let request = &record.request;
-            let (holder, scope) = match request.holder.service().and_then(|_| request.account()) {
-                Some(service) => (service, request.scope()),
-                None => (request.owner.clone(), "*"),
-            };
+            let (requester, scope) =
+                match request.requester.service().and_then(|_| request.account()) {
+                    Some(service) => (service, request.scope()),
+                    None => (request.owner.clone(), "*"),
+                };
             let is_valid = || self.certificate_status(record, now.secs()).is_accepted();
-            let Some(reason) = search.reason(record, &holder).filter(|_| is_valid()) else {
+            let Some(reason) = search.reason(record, &requester).filter(|_| is_valid()) else {
                 continue;
             };
 
-            let entry = entries.entry(holder).or_insert_with_key(|holder| {
-                let key = format!("certs:{}", holder.replace(' ', ":"));
+            let entry = entries.entry(requester).or_insert_with_key(|requester| {
+                let key = format!("certs:{}", requester.replace(' ', ":"));
                 let item = Item::new(&key, ItemKind::Certificates, scope.into(), reason);
-                Entry::new(item, format!("coffer cert revoke --holder '{holder}'"))
+                Entry::new(item, format!("coffer cert revoke --requester '{requester}'"))
             });
             entry.serials.push(record.serial);
         }
@@ -70,26 +71,26 @@ impl State {
 }
 
 impl Search<'_> {
-    fn reason(&self, record: &Record, holder: &str) -> Option<Arc<Reason>> {
-        match (&record.request.holder, self.subject) {
-            (Holder::Task { node, .. }, Subject::Node(id)) => {
+    fn reason(&self, record: &Record, requester: &str) -> Option<Arc<Reason>> {
+        match (&record.request.requester, self.subject) {
+            (Requester::Task { node, .. }, Subject::Node(id)) => {
                 (node == id).then(|| Reason::plain("its key was made on the node"))
             }
-            (Holder::Task { service, .. } | Holder::Service { service, .. }, _) => {
+            (Requester::Task { service, .. } | Requester::Service { service, .. }, _) => {
                 let existing = self.state.services.get(service.object());
                 let key = existing
                     .map(|service| format!("{}:{}", service.spec.kind(), service.spec.name));
                 let mut routes =
                     [Some(*service), None].into_iter().filter_map(|id| self.workloads.get(&id));
                 let route = routes.find(|route| self.overlaps(record, route, key.as_deref()));
-                let authors = self.state.workload.records.former_authors.get(holder);
+                let authors = self.state.workload.records.former_authors.get(requester);
                 let was_author = existing.is_none()
                     && authors.into_iter().flatten().any(|name| self.names.contains(name));
                 let removed = || was_author.then(|| Reason::plain("changed that service"));
                 route.map(|route| Arc::clone(&route.reason)).or_else(removed)
             }
-            (Holder::User | Holder::Acme { .. }, _) => {
-                let name = SubjectName::parse(holder.strip_prefix("user ")?).ok()?;
+            (Requester::User | Requester::Acme { .. }, _) => {
+                let name = SubjectName::parse(requester.strip_prefix("user ")?).ok()?;
                 let is_exposed = self
                     .reach
                     .routes_to(&name)

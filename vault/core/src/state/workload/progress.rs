@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::workload::limits::{
     DISTRIBUTION_WARN_SECS, RELOAD_SECS, SIGNER_WARN_SECS, TASK_PROGRESS_SECS, UNLOADED_WARN_SECS,
 };
-use crate::workload::{Authority, DEFAULT_PROFILE, Holder, Phase, Record};
+use crate::workload::{Authority, DEFAULT_PROFILE, Phase, Record, Requester};
 
 /// The shortest prefix that may stand for a serial number. It bounds the work of a lookup.
 const SERIAL_DIGITS_MIN: usize = 4;
@@ -25,7 +25,7 @@ pub enum CertificateStatus {
     Valid,
     /// Valid, but it should have been renewed by now.
     Overdue,
-    /// Valid, but it was renewed or its holder is gone.
+    /// Valid, but it was renewed or its requester is gone.
     Replaced,
     Revoked,
     Expired,
@@ -117,18 +117,18 @@ impl Permissions {
 
 impl State {
     pub fn certificate_status(&self, record: &Record, now_secs: u64) -> CertificateStatus {
-        let has_holder = || match record.request.holder {
-            Holder::Service { service, grant } => {
+        let has_requester = || match record.request.requester {
+            Requester::Service { service, grant } => {
                 self.workload.shared.contains_key(&(service, grant))
                     && self.uses_shared(service, grant)
             }
-            Holder::Task { task, node, grant, .. } => {
+            Requester::Task { task, node, grant, .. } => {
                 let spec = self.task_on(node, task).ok().and_then(|(_, task)| self.task_spec(task));
                 spec.is_some_and(|spec| {
                     spec.certificates.iter().any(|granted| granted.digest() == grant)
                 })
             }
-            Holder::User | Holder::Acme { .. } => true,
+            Requester::User | Requester::Acme { .. } => true,
         };
         if record.revoked.is_some() {
             CertificateStatus::Revoked
@@ -136,7 +136,7 @@ impl State {
             CertificateStatus::Expired
         } else if self.workload.authority.as_ref().is_none_or(|ca| ca.ca(record.issuer).is_none()) {
             CertificateStatus::Untrusted
-        } else if record.is_replaced || !has_holder() {
+        } else if record.is_replaced || !has_requester() {
             CertificateStatus::Replaced
         } else if record.is_overdue(now_secs) {
             CertificateStatus::Overdue
@@ -161,18 +161,18 @@ impl State {
                 continue;
             }
             has_old = true;
-            if record.request.holder.service().is_none() {
-                let holder = (record.request.scope(), record.request.holder_name());
-                let (_, count) = counts.entry(holder).or_insert((record.serial, 0_usize));
+            if record.request.requester.service().is_none() {
+                let requester = (record.request.scope(), record.request.requester_name());
+                let (_, count) = counts.entry(requester).or_insert((record.serial, 0_usize));
                 *count = count.saturating_add(1);
             }
         }
 
         let mut blockers = BTreeSet::new();
-        for ((scope, holder), (first, count)) in counts {
+        for ((scope, requester), (first, count)) in counts {
             let noun = if count == 1 { "certificate" } else { "certificates" };
             let text = format!(
-                "{holder} has {count} {noun} from the old root ({scope}), starting with {:.12}",
+                "{requester} has {count} {noun} from the old root ({scope}), starting with {:.12}",
                 first.to_string()
             );
             blockers.insert(Blocker { needs_operator: true, scope: scope.to_owned(), text });
@@ -333,7 +333,7 @@ impl State {
                 .workload
                 .records
                 .with_prefix(&digits)
-                .find(|record| record.request.holder.service() == service);
+                .find(|record| record.request.requester.service() == service);
             // A record is dropped some time after its certificate has expired.
             record.is_none_or(is_expiring)
         };
@@ -367,7 +367,7 @@ impl State {
         for record in self.workload.records.after(None) {
             let request = &record.request;
             let status = self.certificate_status(record, now_secs);
-            if request.holder.service().is_some() || !status.is_in_use() {
+            if request.requester.service().is_some() || !status.is_in_use() {
                 continue;
             }
             if status == CertificateStatus::Overdue {
@@ -391,7 +391,7 @@ impl State {
     fn revoked_keys_with_certificates(&self, now_secs: u64) -> BTreeSet<(String, ObjectId)> {
         let mut keys = BTreeSet::new();
         for record in self.workload.records.after(None) {
-            if let Holder::Acme { key, .. } = record.request.holder
+            if let Requester::Acme { key, .. } = record.request.requester
                 && self.acme.key(key).is_none_or(|key| key.block == Some(KeyBlock::Revoked))
                 && self.certificate_status(record, now_secs).is_accepted()
             {

@@ -14,8 +14,8 @@ use crate::service::task::{Task, TaskState};
 use crate::service::{CertificateAddress, CertificateGrant, Per, Service, ServiceSpec};
 use crate::state::{Stamp, State};
 use crate::workload::{
-    CertificateRequest, Holder, Holding, Profile, Record, SharedCertificate, TaskCertificateReport,
-    TaskCertificateRequest, Variables,
+    CertificateRequest, Holding, Profile, Record, Requester, SharedCertificate,
+    TaskCertificateReport, TaskCertificateRequest, Variables,
 };
 
 /// How to respond to a node's certificate request.
@@ -86,7 +86,7 @@ impl CertificateGrant {
     fn request(
         &self,
         profile: &Profile,
-        holder: Holder,
+        requester: Requester,
         variables: Variables,
     ) -> Result<CertificateRequest, AccessRefusal> {
         let invalid = |reason: String| {
@@ -123,7 +123,7 @@ impl CertificateGrant {
 
         Ok(CertificateRequest {
             profile: self.profile.clone(),
-            holder,
+            requester,
             owner: String::new(),
             variables,
             names,
@@ -149,7 +149,7 @@ impl State {
                 Per::Task => Variables { address: Some(Ipv4Addr::UNSPECIFIED.into()), ..example },
             };
             let allowed =
-                profile.check_request(&grant.request(&profile, Holder::User, variables)?);
+                profile.check_request(&grant.request(&profile, Requester::User, variables)?);
             let has_networks = !profile.spec().ip.is_empty() && !profile.allows_node_address();
             let depends_on_node = has_networks
                 && grant.addresses.contains(&CertificateAddress::Node)
@@ -178,7 +178,7 @@ impl State {
                 RefusalKind::Denied.with_message("the service no longer has this certificate")
             })?;
 
-        let holder = holder_of(task, grant);
+        let requester = requester_of(task, grant);
         let shared = self.workload.shared.get(&(service.id, grant.digest()));
         let shared = shared.filter(|_| grant.per == Per::Service);
         let latest = if grant.per == Per::Task {
@@ -187,7 +187,7 @@ impl State {
             shared.map(|shared| shared.serial)
         };
         let record = latest.and_then(|serial| self.workload.certificate(serial));
-        let record = record.filter(|record| record.request.holder == holder);
+        let record = record.filter(|record| record.request.requester == requester);
 
         let mut variables = match grant.per {
             Per::Service => Variables::default(),
@@ -198,7 +198,7 @@ impl State {
         let request = CertificateRequest {
             owner: service.certificate_owner(),
             replaces: latest.filter(|_| record.is_some() || shared.is_some()),
-            ..grant.request(&profile, holder, variables)?
+            ..grant.request(&profile, requester, variables)?
         };
 
         let is_fresh = |record: &&Arc<Record>| {
@@ -229,8 +229,8 @@ impl State {
         let grant = self.grant_at(task, task_request.position)?;
         if let Some(held) = task_request.held {
             let record = self.workload.certificate(held)?;
-            let is_same_holder = record.request.holder == holder_of(task, grant);
-            return is_same_holder.then(|| TaskCertificatePlan::Keep(Arc::clone(record)));
+            let is_same_requester = record.request.requester == requester_of(task, grant);
+            return is_same_requester.then(|| TaskCertificatePlan::Keep(Arc::clone(record)));
         }
         let Ok(TaskCertificatePlan::Generate(request, _)) =
             self.plan_task_certificate(node, task_request, now_secs)
@@ -284,10 +284,11 @@ impl State {
         mut report: TaskCertificateReport,
     ) -> Option<TaskCertificateReport> {
         let (_, task) = self.task_on(node, report.task).ok()?;
-        let holder = holder_of(task, self.grant_at(task, report.position)?);
+        let requester = requester_of(task, self.grant_at(task, report.position)?);
         let record = report.serial.and_then(|serial| self.workload.certificate(serial));
-        report.serial =
-            record.filter(|record| record.request.holder == holder).map(|record| record.serial);
+        report.serial = record
+            .filter(|record| record.request.requester == requester)
+            .map(|record| record.serial);
         report.revision = report.revision.min(self.index);
         report.loaded_revision = report.loaded_revision.min(report.revision);
         report.error = Note::new(&report.error).as_str().into();
@@ -395,11 +396,11 @@ fn should_run(task: &Task) -> bool {
     task.desired == TaskState::Running && !task.status.state.has_ended()
 }
 
-fn holder_of(task: &Task, granted: &CertificateGrant) -> Holder {
+fn requester_of(task: &Task, granted: &CertificateGrant) -> Requester {
     let service = task.service;
     let grant = granted.digest();
     match granted.per {
-        Per::Service => Holder::Service { service, grant },
-        Per::Task => Holder::Task { service, grant, task: task.id, node: task.node },
+        Per::Service => Requester::Service { service, grant },
+        Per::Task => Requester::Task { service, grant, task: task.id, node: task.node },
     }
 }

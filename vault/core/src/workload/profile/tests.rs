@@ -13,7 +13,7 @@ fn spec(dns: &str, ip: &str) -> ProfileSpec {
 fn request(names: &str) -> CertificateRequest {
     CertificateRequest {
         profile: "p".into(),
-        holder: Holder::User,
+        requester: Requester::User,
         owner: String::new(),
         variables: Variables { service: Some("web".into()), ..Variables::default() },
         names: names.split_whitespace().map(|name| Name::parse(name).unwrap()).collect(),
@@ -86,21 +86,21 @@ fn excessive_requests_are_refused_with_the_limit() {
 }
 
 #[test]
-fn terms_come_from_the_profile_and_holder() {
-    let terms = |spec, holder| {
+fn terms_come_from_the_profile_and_requester() {
+    let terms = |spec, requester| {
         Profile::parse(spec)
             .unwrap()
-            .check_request(&CertificateRequest { holder, ..request("a.test") })
+            .check_request(&CertificateRequest { requester, ..request("a.test") })
             .unwrap()
     };
     let plain = Terms { usage: Usage::Server, ttl_secs: 7 * DAY, common_name: None, uri: None };
-    assert_eq!(terms(spec("a.test", ""), Holder::User), plain);
-    let acme = Holder::Acme { key: ObjectId::MIN, account: ObjectId::MIN };
+    assert_eq!(terms(spec("a.test", ""), Requester::User), plain);
+    let acme = Requester::Acme { key: ObjectId::MIN, account: ObjectId::MIN };
     assert_eq!(terms(spec("a.test", ""), acme).ttl_secs, 90 * DAY);
     let common_name = "service".into();
     let trust_domain = "corp".into();
     let spiffe =
-        terms(ProfileSpec { common_name, trust_domain, ..spec("a.test", "") }, Holder::User);
+        terms(ProfileSpec { common_name, trust_domain, ..spec("a.test", "") }, Requester::User);
     let common_name = Some("web".into());
     let uri = Some("spiffe://corp/service/web".into());
     assert_eq!(spiffe, Terms { usage: Usage::Both, common_name, uri, ..plain });

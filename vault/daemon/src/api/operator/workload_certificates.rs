@@ -100,18 +100,18 @@ impl Certs for Daemon {
         let reason = non_empty(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
         let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
 
-        if let Some(holder) = non_empty(&query.holder).map(str::to_owned) {
+        if let Some(requester) = non_empty(&query.requester).map(str::to_owned) {
             permissions
                 .require(&RequiredPermission::on_all(Verb::Write, Kind::Cert))
                 .or_status()?;
             let serials = view
                 .run_blocking(move |state| {
-                    state.workload().records.charged(|record| record.belongs_to(&holder))
+                    state.workload().records.charged(|record| record.belongs_to(&requester))
                 })
                 .await;
             if serials.is_empty() {
                 return Err(Status::not_found(
-                    "this holder has no certificates left to revoke: expected 'team PATTERN', 'user NAME', 'service NAME' or 'acme ID'",
+                    "this requester has no certificates left to revoke: expected 'team PATTERN', 'user NAME', 'service NAME' or 'acme ID'",
                 ));
             }
             let context = convert::request_context(&request, &[])?;
@@ -315,7 +315,7 @@ fn cert(record: &Record, status: CertificateStatus) -> v1::Cert {
         serial: record.serial.to_string(),
         names: request.names.iter().map(ToString::to_string).collect(),
         profile: request.profile.clone(),
-        holder: request.holder_name(),
+        requester: request.requester_name(),
         usage: request.usage.map_or("", Usage::as_str).to_owned(),
         issued_at: record.issued_secs,
         expires_at: record.expiry_secs,

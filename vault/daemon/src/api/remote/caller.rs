@@ -59,9 +59,8 @@ impl RemoteCaller {
 
         match client.verify() {
             Ok(()) => {
-                let holder = &client.certificate.holder;
-                let name = holder.name();
-                let serial = holder.serial_text();
+                let name = client.certificate.name.name();
+                let serial = client.certificate.name.serial_text();
                 tracing::info!(%from, name, serial, "a Docker API client connected");
                 return Some(Self::Client(Box::new(client)));
             }
@@ -92,8 +91,8 @@ impl RemoteCaller {
     pub(super) fn proof(&self, from: Source) -> (Proof, LimitKey) {
         match self {
             Self::Client(client) => {
-                let ClientCertificate { holder, key, .. } = &client.certificate;
-                (Proof::Certificate(Arc::new(holder.clone())), LimitKey::Client(*key.bytes()))
+                let ClientCertificate { name, key, .. } = &client.certificate;
+                (Proof::Certificate(Arc::new(name.clone())), LimitKey::Client(*key.bytes()))
             }
             Self::Session(key, limit_key) => (Proof::Key(*key), *limit_key),
             Self::Stranger(key) => (Proof::Key(*key), from.address.into()),
@@ -114,9 +113,8 @@ impl RemoteCaller {
         match self {
             Self::Client(client) => {
                 let reason = chain(&client.wait_for_rejection().await);
-                let holder = &client.certificate.holder;
-                let name = holder.name();
-                let serial = holder.serial_text();
+                let name = client.certificate.name.name();
+                let serial = client.certificate.name.serial_text();
                 tracing::info!(name, serial, reason, "a Docker API connection was closed");
             }
             Self::Session(key, _) => {

@@ -84,12 +84,12 @@ impl Client {
             return Err(ClientRejection::Node);
         }
         // An imported workload CA may chain to `--tls-ca`, and any team can get its certificates.
-        if Serial::from_bytes(certificate.holder.serial()).is_some_and(Serial::is_workload) {
+        if Serial::from_bytes(certificate.name.serial()).is_some_and(Serial::is_workload) {
             return Err(ClientRejection::Workload);
         }
 
         if !certificate.has_purpose {
-            self.daemon.metrics().clients.record_missing_key_usage(&certificate.holder);
+            self.daemon.metrics().clients.record_missing_key_usage(&certificate.name);
         }
         Ok(())
     }

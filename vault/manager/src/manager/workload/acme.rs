@@ -12,7 +12,7 @@ use coffer_core::keys::seal::wipe_stack;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::state::{AcmePlan, State};
-use coffer_core::workload::Holder;
+use coffer_core::workload::Requester;
 use coffer_os::entropy;
 use coffer_pki::acme::{Jws, Nonce, Problem};
 use coffer_pki::pem::encode_url;
@@ -124,7 +124,7 @@ impl Manager {
             AcmePlan::Change(step) => (step, None),
             AcmePlan::Register(step, binding) => (step, Some(binding)),
             AcmePlan::Sign { order, request, key } => {
-                if let Holder::Acme { key, .. } = request.holder {
+                if let Requester::Acme { key, .. } = request.requester {
                     self.count_acme_change(&state, key, account)?;
                 }
                 let SignedCertificate { record, chain, .. } =

@@ -274,7 +274,7 @@ fn require_renewable(
     let path = [ca.chain.as_str(), &ca.root].concat();
     let any_key = NewKey::generate(KeyType::P256, &entropy::source())?.public;
     let mut in_use = state.workload().records.after(None).filter(|record| {
-        record.request.holder.service().is_some()
+        record.request.requester.service().is_some()
             && state.certificate_status(record, now_secs).is_in_use()
     });
     let refused = sign_with(&path, key, |signer| {
@@ -282,12 +282,12 @@ fn require_renewable(
             let request = &record.request;
             let terms =
                 state.workload().profile(&request.profile).ok()?.check_request(request).ok()?;
-            Some((request.holder_name(), signer.refusal(&leaf_plan(record, &terms), &any_key)?))
+            Some((request.requester_name(), signer.refusal(&leaf_plan(record, &terms), &any_key)?))
         }))
     })?;
-    let Some((holder, reason)) = refused else { return Ok(()) };
+    let Some((requester, reason)) = refused else { return Ok(()) };
     Err(invalid(format!(
-        "this CA could not renew the certificate of {holder}: {reason}. Change that service's --cert first"
+        "this CA could not renew the certificate of {requester}: {reason}. Change that service's --cert first"
     )).into())
 }
 

@@ -1,11 +1,11 @@
-//! Limits how many certificates each holder gets from this manager per hour.
+//! Limits how many certificates each requester gets from this manager per hour.
 
 use std::collections::BTreeMap;
 
 use coffer_core::access::{AccessRefusal, RefusalKind};
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
-use coffer_core::workload::{CertificateRequest, Holder};
+use coffer_core::workload::{CertificateRequest, Requester};
 use parking_lot::Mutex;
 
 const HOUR_NS: u64 = 3_600 * 1_000_000_000;
@@ -18,7 +18,7 @@ pub(super) struct SigningRates(Mutex<Allowances>);
 
 #[derive(Default)]
 struct Allowances {
-    /// When each allowance is full again, by profile, holder and grant. A task's replacement has
+    /// When each allowance is full again, by profile, requester and grant. A task's replacement has
     /// the same name, and so inherits its allowance.
     full_at_ns: BTreeMap<(String, String, Option<ObjectId>), u64>,
     /// The size at which full allowances are next dropped.
@@ -33,15 +33,15 @@ impl SigningRates {
         per_hour: u32,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let grant = match request.holder {
-            Holder::User if request.owner.is_empty() => return Ok(()),
-            Holder::Service { grant, .. } | Holder::Task { grant, .. } => Some(grant),
-            Holder::Acme { account, .. } => Some(account),
-            Holder::User => None,
+        let grant = match request.requester {
+            Requester::User if request.owner.is_empty() => return Ok(()),
+            Requester::Service { grant, .. } | Requester::Task { grant, .. } => Some(grant),
+            Requester::Acme { account, .. } => Some(account),
+            Requester::User => None,
         };
 
         let profile = &request.profile;
-        let holder = request.holder_name();
+        let requester = request.requester_name();
         let now_ns = now.nanos();
 
         let Allowances { full_at_ns, prune_at } = &mut *self.0.lock();
@@ -50,12 +50,12 @@ impl SigningRates {
             *prune_at = 2 * full_at_ns.len();
         }
 
-        let at_ns = full_at_ns.entry((profile.clone(), holder.clone(), grant)).or_default();
+        let at_ns = full_at_ns.entry((profile.clone(), requester.clone(), grant)).or_default();
         *at_ns = refill(*at_ns, now_ns);
         let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));
         if next_ns > now_ns + HOUR_NS {
             return Err(RefusalKind::Full.with_message(format!(
-                "{holder} has reached the limit of {per_hour} certificates per hour: try again later, or raise --per-hour in profile {profile}"
+                "{requester} has reached the limit of {per_hour} certificates per hour: try again later, or raise --per-hour in profile {profile}"
             )));
         }
 

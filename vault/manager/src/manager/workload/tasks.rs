@@ -105,8 +105,10 @@ impl Manager {
                 state = self.commit(CertAction::Record(Box::new(signed.record), None)).await?;
             }
             TaskCertificatePlan::Generate(request, _) => {
-                let renewing =
-                    self.signing.renewing.get_or_create(request.holder.service(), Default::default);
+                let renewing = self
+                    .signing
+                    .renewing
+                    .get_or_create(request.requester.service(), Default::default);
                 let _guard = renewing.lock().await;
                 state = self.consensus.view().state;
                 if let TaskCertificatePlan::Generate(request, key_type) = plan(&state, &params)? {

@@ -2,8 +2,8 @@
 
 use coffer_core::access::Names;
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, Charge, Holder, Holding, Phase, Profile,
-    ProfileSpec, Record, Replacement, ServiceRevision, SharedCertificate, StoredKey,
+    Authority, Ca, CertAction, CertificateRequest, Charge, Holding, Phase, Profile, ProfileSpec,
+    Record, Replacement, Requester, ServiceRevision, SharedCertificate, StoredKey,
     TaskCertificateReport, Variables, Workload,
 };
 use coffer_pki::public;
@@ -19,7 +19,7 @@ fn serial(n: u8) -> Serial {
     Serial::from_random([n; 20])
 }
 
-fn record(n: u8, holder: Holder) -> Record {
+fn record(n: u8, requester: Requester) -> Record {
     let service = Some("web".into());
     let hostname = Some("host".into());
     Record {
@@ -29,7 +29,7 @@ fn record(n: u8, holder: Holder) -> Record {
         key: public::KeyDigest::from_bytes([3; 32]),
         request: CertificateRequest {
             profile: "shop".into(),
-            holder,
+            requester,
             owner: "team shop-*".into(),
             variables: Variables {
                 service,
@@ -88,12 +88,12 @@ fn report() -> TaskCertificateReport {
 
 #[test]
 fn certificate_commands_round_trip() {
-    let holder = Holder::Service { service: id(4).into(), grant: id(5) };
+    let requester = Requester::Service { service: id(4).into(), grant: id(5) };
     let root = Some(ca(1));
     let keys = vec![(id(1), sealed(1))];
     let actions = [
-        CertAction::Record(Box::new(record(1, holder)), Some((shared_certificate(), sealed(2)))),
-        CertAction::Record(Box::new(record(1, Holder::User)), None),
+        CertAction::Record(Box::new(record(1, requester)), Some((shared_certificate(), sealed(2)))),
+        CertAction::Record(Box::new(record(1, Requester::User)), None),
         CertAction::Revoke(serial(1), Reason::KeyCompromise),
         CertAction::Renew(id(4).into()),
         CertAction::Report(id(8).into(), vec![report()]),
@@ -155,9 +155,9 @@ fn certificate_state_is_restored_from_a_snapshot() {
         workload.keys.insert(id(6), StoredKey { sealed: sealed(1), index: 8 });
         workload.records.insert(record(
             1,
-            Holder::Task { service, grant, task: id(7).into(), node: id(8).into() },
+            Requester::Task { service, grant, task: id(7).into(), node: id(8).into() },
         ));
-        workload.records.insert(record(2, Holder::Acme { key: id(1), account: id(2) }));
+        workload.records.insert(record(2, Requester::Acme { key: id(1), account: id(2) }));
         workload.shared.insert((service, grant), Arc::new(shared_certificate()));
         workload.services.insert(service, ServiceRevision { changed: 2, renewed: 1 });
         workload.holdings.insert(

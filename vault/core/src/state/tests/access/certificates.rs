@@ -12,8 +12,8 @@ use crate::state::command::NewTask;
 use crate::state::tests::nodes::{admit, node_id};
 use crate::workload::limits::CAS_MAX;
 use crate::workload::{
-    Ca, CertAction, CertificateRequest, Charge, Holder, Profile, ProfileSpec, Record, Records,
-    Replacement, SharedCertificate, TaskCertificateReport, TaskCertificateRequest, Variables,
+    Ca, CertAction, CertificateRequest, Charge, Profile, ProfileSpec, Record, Records, Replacement,
+    Requester, SharedCertificate, TaskCertificateReport, TaskCertificateRequest, Variables,
 };
 
 const WEEK: u64 = 7 * 86_400;
@@ -37,7 +37,7 @@ fn grant_from_profile(profile: &str) -> CertificateGrant {
 fn manual_request(profile: &str, service: Option<&str>, name: &str) -> CertificateRequest {
     CertificateRequest {
         profile: profile.into(),
-        holder: Holder::User,
+        requester: Requester::User,
         owner: String::new(),
         variables: Variables { service: service.map(Into::into), ..Variables::default() },
         names: vec![Name::parse(name).unwrap()],
@@ -57,7 +57,7 @@ fn serial(number: u64) -> Serial {
 fn issue(record: Record) -> Action {
     let serial = record.serial;
     let key = id_of(&format!("key-{}", record.index));
-    let shared = matches!(record.request.holder, Holder::Service { .. })
+    let shared = matches!(record.request.requester, Requester::Service { .. })
         .then(|| (SharedCertificate { serial, key, leaf: String::new() }, sealed()));
     Action::Cert(CertAction::Record(Box::new(record), shared))
 }
@@ -332,8 +332,10 @@ fn stale_certificate_is_a_warning_in_its_last_quarter() {
     let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
     let opened = vec![HeldVersion::of_certificate("tls", world.deliver())];
     let report = HolderReport::Tasks(vec![(id_of("task").into(), opened)]);
-    world
-        .apply_as_root([Action::Service(ServiceAction::ReportHolders(vec![(node_id(3), report)]))]);
+    world.apply_as_root([Action::Service(ServiceAction::ReportHolders(vec![(
+        node_id(3),
+        report,
+    )]))]);
     world.now = world.later(WEEK * 2 / 3);
     let request = world.due_request(None, WEEK * 2 / 3).unwrap();
     let renewed =
@@ -467,7 +469,7 @@ fn crash_loop_evicts_only_its_own_replaced_records() {
     for index in 1_000..2_000 {
         let mut record = record.clone();
         let id = id_of(&format!("task-{index}")).into();
-        let Holder::Task { task, .. } = &mut record.request.holder else { unreachable!() };
+        let Requester::Task { task, .. } = &mut record.request.requester else { unreachable!() };
         *task = id;
         records.require_capacity(&record).unwrap();
         records.add(Record { serial: serial(index), index, ..record });
@@ -556,7 +558,7 @@ fn leads_users_share_one_quota_that_root_can_free() {
     let records = &world.state.workload().records;
     assert!(records.require_capacity(&refused).unwrap_err().text.starts_with("team shop-*"));
     let limits = format!("{:?}", full_limits(&world.state));
-    assert!(limits.contains("coffer cert revoke --holder 'team shop-*'"), "{limits}");
+    assert!(limits.contains("coffer cert revoke --requester 'team shop-*'"), "{limits}");
 
     let serials = records.charged(|record| record.belongs_to("team shop-*"));
     let release = Action::Cert(CertAction::Release(serials.clone(), Some(Reason::Unspecified)));
@@ -582,7 +584,7 @@ fn certificate_of_a_removed_service_is_a_leftover() {
     world.apply_as("ci", Action::Service(ServiceAction::Remove(id_of("shop-api").into()))).unwrap();
     let leftover =
         &world.state.exposure_report(&exposure::person("ci"), None, world.now).entries[0];
-    assert_eq!(leftover.remedy, "coffer cert revoke --holder 'service shop-api'");
+    assert_eq!(leftover.remedy, "coffer cert revoke --requester 'service shop-api'");
     world.apply_as_root([Action::Cert(CertAction::Release(
         vec![serial],
         Some(Reason::Unspecified),

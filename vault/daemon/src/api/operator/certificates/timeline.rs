@@ -55,7 +55,7 @@ fn message(entry: &TimelineEntry) -> v1::TimelineEntry {
     v1::TimelineEntry {
         kind: entry.kind.to_owned(),
         name: entry.name.clone(),
-        holder: entry.holder.clone(),
+        requester: entry.requester.clone(),
         start_secs: entry.validity.not_before_secs,
         expiry_secs: entry.validity.not_after_secs,
         is_automatic: entry.is_automatic,

@@ -262,13 +262,13 @@ fn add_certificates(listing: &mut Listing<'_>) {
     listing.words("CertRecord.usage", usages, |usage| {
         decode_certificate(|record| record.usage = Some(usage))?.request.usage
     });
-    listing.numbers("CertRecord.holder_kind", |kind| {
+    listing.numbers("CertRecord.requester_kind", |kind| {
         (0..=4).find_map(|id_count| {
             let record = decode_certificate(|record| {
-                record.holder_kind = kind;
-                record.holder = vec![id(); id_count];
+                record.requester_kind = kind;
+                record.requester = vec![id(); id_count];
             })?;
-            Some(variant(&record.request.holder))
+            Some(variant(&record.request.requester))
         })
     });
     listing.numbers("CertRevocation.reason", |reason| {
