@@ -61,7 +61,7 @@ use crate::limits::{
 use crate::platform::START_ADVICE;
 use crate::session::{LoginRequired, Session};
 pub(crate) use access::{
-    Binding, CanIResponse, GrantResponse, IdentityChange, PermissionHolder, Subject,
+    Binding, CanIResponse, GrantResponse, Identity, IdentityChange, PermissionHolder,
     WhoAmIResponse, binding,
 };
 pub(crate) use backup::{BackupKey, RestoreResult, SendError};

@@ -3,7 +3,7 @@
 pub(crate) mod trust;
 
 use clap::{Args, Subcommand};
-use coffer_core::access::{Kind, Names, Role, SubjectName, Verb, WordError};
+use coffer_core::access::{IdentityName, Kind, Names, Role, Verb, WordError};
 
 use super::moment::{self, Moment};
 use super::{JsonArgs, ListArgs, PolicyCommand, RequestCommand, duration};
@@ -95,8 +95,8 @@ pub(crate) enum AccessCommand {
         /// Format output using a template such as '{{.Logins}}'
         #[arg(short, long)]
         format: Option<String>,
-        #[arg(value_name = "SUBJECT", required = true, value_parser = SubjectName::parse)]
-        names: Vec<SubjectName>,
+        #[arg(value_name = "IDENTITY", required = true, value_parser = IdentityName::parse)]
+        names: Vec<IdentityName>,
     },
     /// List who has a permission, and through which binding
     #[command(after_help = "Example:\n  coffer access who read secret/shop-db")]
@@ -134,7 +134,7 @@ pub(crate) enum AccessCommand {
     /// Remove identities or groups, with their bindings and logins
     #[command(visible_alias = "remove", after_help = "Example:\n  coffer access rm alice")]
     Rm {
-        #[arg(value_name = "SUBJECT", required = true)]
+        #[arg(value_name = "IDENTITY", required = true)]
         names: Vec<String>,
     },
     #[command(flatten)]
@@ -176,10 +176,10 @@ pub(crate) enum GroupCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct MemberArgs {
-    #[arg(value_name = "GROUP", value_parser = SubjectName::parse)]
-    pub(crate) group: SubjectName,
-    #[arg(value_name = "MEMBER", required = true, value_parser = SubjectName::parse)]
-    pub(crate) members: Vec<SubjectName>,
+    #[arg(value_name = "GROUP", value_parser = IdentityName::parse)]
+    pub(crate) group: IdentityName,
+    #[arg(value_name = "MEMBER", required = true, value_parser = IdentityName::parse)]
+    pub(crate) members: Vec<IdentityName>,
 }
 
 #[derive(Debug, Args)]
@@ -205,15 +205,15 @@ pub(crate) struct InviteArgs {
     #[command(flatten)]
     pub(crate) format: JsonArgs,
     /// Name of the person's identity in this cluster
-    #[arg(value_name = "NAME", value_parser = SubjectName::parse)]
-    pub(crate) name: SubjectName,
+    #[arg(value_name = "NAME", value_parser = IdentityName::parse)]
+    pub(crate) name: IdentityName,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct BindingArgs {
     /// An identity or a group
-    #[arg(value_name = "SUBJECT", value_parser = SubjectName::parse)]
-    pub(crate) subject: SubjectName,
+    #[arg(value_name = "IDENTITY", value_parser = IdentityName::parse)]
+    pub(crate) identity: IdentityName,
     /// reader, viewer, registrar, certifier, deployer, developer, operator, auditor or admin
     #[arg(value_name = "ROLE", value_parser = Role::parse)]
     pub(crate) role: Role,
@@ -238,8 +238,8 @@ pub(crate) struct UpdateIdentityArgs {
     /// Keep the ACME keys that the removed login created
     #[arg(long, requires = "rm_login")]
     pub(crate) keep_acme_keys: bool,
-    #[arg(value_name = "IDENTITY", value_parser = SubjectName::parse)]
-    pub(crate) name: SubjectName,
+    #[arg(value_name = "IDENTITY", value_parser = IdentityName::parse)]
+    pub(crate) name: IdentityName,
 }
 
 /// Expiry options.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use coffer_core::access::SubjectName;
+use coffer_core::access::IdentityName;
 
 use super::access::PermissionArgs;
 use super::{JsonArgs, ListArgs};
@@ -60,9 +60,9 @@ pub(crate) struct LoginArgs {
     #[arg(long, value_name = "FILE|-", group = "way")]
     pub(crate) token_file: Option<PathBuf>,
     /// Identity to log in as, if the JWT matches more than one
-    #[arg(long = "as", value_name = "IDENTITY", value_parser = SubjectName::parse)]
+    #[arg(long = "as", value_name = "IDENTITY", value_parser = IdentityName::parse)]
     #[arg(conflicts_with_all = ["key", "oidc", "token_file"])]
-    pub(crate) identity: Option<SubjectName>,
+    pub(crate) identity: Option<IdentityName>,
     /// Name for the context [default: the host in the login line]
     #[arg(long, value_name = "CONTEXT", requires = "line")]
     pub(crate) name: Option<String>,
@@ -79,8 +79,8 @@ pub(crate) struct CanIArgs {
     #[arg(long)]
     pub(crate) explain: bool,
     /// Check another identity or group (requires the 'see access' permission)
-    #[arg(long = "as", value_name = "SUBJECT", value_parser = SubjectName::parse)]
-    pub(crate) subject: Option<SubjectName>,
+    #[arg(long = "as", value_name = "IDENTITY", value_parser = IdentityName::parse)]
+    pub(crate) identity: Option<IdentityName>,
     #[command(flatten)]
     pub(crate) format: JsonArgs,
 }

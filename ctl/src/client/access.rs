@@ -1,18 +1,18 @@
 //! Access control calls. Responses are only displayed, so they are returned without validation.
 
-use coffer_core::access::{Kind, Names, Role, SubjectName, Verb};
+use coffer_core::access::{IdentityName, Kind, Names, Role, Verb};
 use coffer_proto::{api, v1};
 
 use super::{CallError, Client, all_pages, non_empty};
 pub(crate) use coffer_proto::v1::{
-    Binding, CanIResponse, GrantResponse, PermissionHolder, Subject,
+    Binding, CanIResponse, GrantResponse, Identity, PermissionHolder,
     UpdateIdentityRequest as IdentityChange, WhoAmIResponse,
 };
 
 /// Builds a binding message. An `until` of 0 means no expiry.
-pub(crate) fn binding(subject: &SubjectName, role: Role, names: &Names, until: i64) -> Binding {
+pub(crate) fn binding(identity: &IdentityName, role: Role, names: &Names, until: i64) -> Binding {
     Binding {
-        subject: subject.to_string(),
+        identity: identity.to_string(),
         role: role.to_string(),
         names: names.to_string(),
         until,
@@ -24,17 +24,17 @@ impl Client {
         self.call(api::access::WHO_AM_I, v1::WhoAmIRequest {}).await
     }
 
-    /// Checks whether `subject`, or by default the caller, has a permission.
+    /// Checks whether `identity`, or by default the caller, has a permission.
     pub(crate) async fn can_i(
         &self,
         (verb, kind, name): (Verb, Kind, &str),
-        subject: Option<&SubjectName>,
+        identity: Option<&IdentityName>,
     ) -> Result<CanIResponse, CallError> {
         let verb = verb.to_string();
         let kind = kind.to_string();
         let name = name.to_owned();
-        let subject = subject.map_or_default(ToString::to_string);
-        self.call(api::access::CAN_I, v1::CanIRequest { verb, kind, name, subject }).await
+        let identity = identity.map_or_default(ToString::to_string);
+        self.call(api::access::CAN_I, v1::CanIRequest { verb, kind, name, identity }).await
     }
 
     /// Returns the identities and groups that have a permission, and whether the list was
@@ -50,11 +50,11 @@ impl Client {
     }
 
     /// Lists all identities and groups that the caller can see.
-    pub(crate) async fn subjects(&self) -> Result<Vec<Subject>, CallError> {
+    pub(crate) async fn identities(&self) -> Result<Vec<Identity>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
             let page = self.call(api::access::LIST, request).await?;
-            Ok((page.subjects, page.next))
+            Ok((page.identities, page.next))
         };
         all_pages("identities", fetch_page).await
     }
@@ -72,7 +72,7 @@ impl Client {
     /// Creates an invitation and returns its login line and expiry.
     pub(crate) async fn invite(
         &self,
-        name: &SubjectName,
+        name: &IdentityName,
         binding: Option<Binding>,
         addr: String,
     ) -> Result<(String, i64), CallError> {
@@ -84,9 +84,9 @@ impl Client {
 
     pub(crate) async fn update_group(
         &self,
-        name: &SubjectName,
-        add: &[SubjectName],
-        remove: &[SubjectName],
+        name: &IdentityName,
+        add: &[IdentityName],
+        remove: &[IdentityName],
     ) -> Result<(), CallError> {
         let [add, remove] =
             [add, remove].map(|members| members.iter().map(ToString::to_string).collect());

@@ -78,7 +78,7 @@ pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Re
 }
 
 fn binding_from_args(args: &BindingArgs, until: i64) -> Binding {
-    client::binding(&args.subject, args.role, &args.names, until)
+    client::binding(&args.identity, args.role, &args.names, until)
 }
 
 /// Resolves `--for` or `--until`. A duration counts from the cluster's time, so that a wrong clock
@@ -132,9 +132,9 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
 }
 
 fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
-    let subject = &binding.subject;
+    let identity = &binding.identity;
     let description = display::format_binding(binding);
-    let question = format!("Make {subject} {description}? This covers every name.");
+    let question = format!("Make {identity} {description}? This covers every name.");
     confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
 
@@ -150,7 +150,7 @@ async fn grant(
     let people = count(reach.identities, "identity", "identities");
     out::progress(format_args!("This applies to {people}. {}", match_summary(&reach)))?;
 
-    let subject = &binding.subject;
+    let identity = &binding.identity;
     let description = display::format_binding(binding);
     let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
     if let Some(until) = reach.replaced_until.filter(is_later) {
@@ -159,7 +159,9 @@ async fn grant(
         } else {
             format!("was valid until {}", display::expiry_cell(until))
         };
-        out::progress(format_args!("This shortens {subject}'s existing binding, which {before}."))?;
+        out::progress(format_args!(
+            "This shortens {identity}'s existing binding, which {before}."
+        ))?;
     }
 
     if dry_run {
@@ -172,7 +174,7 @@ async fn grant(
     }
 
     client.grant(binding, false).await?;
-    Ok(out::line(format_args!("{subject} is now {description}."))?)
+    Ok(out::line(format_args!("{identity} is now {description}."))?)
 }
 
 fn count(count: u64, singular: &str, plural: &str) -> String {
@@ -192,41 +194,42 @@ fn match_summary(response: &GrantResponse) -> String {
 async fn revoke(host: &Host, args: &BindingArgs, if_exists: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let binding = binding_from_args(args, 0);
-    let subject = &args.subject;
+    let identity = &args.identity;
     let role = display::format_binding(&binding);
 
     let request = v1::RevokeRequest { binding: Some(binding.clone()) };
     match client.call(api::access::REVOKE, request).await {
         Ok(_) => {
-            out::line(format_args!("{subject} is no longer {role}."))?;
+            out::line(format_args!("{identity} is no longer {role}."))?;
             if if_exists {
-                out::error_line(format_args!("Revoked: the binding of {subject} as {role}."));
+                out::error_line(format_args!("Revoked: the binding of {identity} as {role}."));
             }
         }
         // Other refusals are of this kind too, so make sure that the binding is gone.
         Err(CallError::Refused { refusal: RejectionKind::NotFound, .. })
             if if_exists && !has_binding(&client, &binding).await? =>
         {
-            out::error_line(format_args!("Unchanged: {subject} has no binding as {role}."));
+            out::error_line(format_args!("Unchanged: {identity} has no binding as {role}."));
         }
         Err(error) => return Err(error.into()),
     }
 
     for verb in [Verb::Read, Verb::See] {
         // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
-        let result = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
+        let result = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(identity)).await;
         let Some(remaining) = result.ok().and_then(|response| response.binding) else { continue };
         let description = display::format_binding(&remaining);
-        let holder = &remaining.subject;
+        let holder = &remaining.identity;
         return Ok(out::line(format_args!(
-            "{subject} can still {verb} these secrets, because {holder} is {description}."
+            "{identity} can still {verb} these secrets, because {holder} is {description}."
         ))?);
     }
     Ok(())
 }
 
 async fn has_binding(client: &Client, binding: &Binding) -> Result<bool, CallError> {
-    let mut bindings = client.subjects().await?.into_iter().flat_map(|subject| subject.bindings);
+    let mut bindings =
+        client.identities().await?.into_iter().flat_map(|identity| identity.bindings);
     Ok(bindings.any(|existing| Binding { until: binding.until, ..existing } == *binding))
 }
 
@@ -248,12 +251,12 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let remove = async |name: &str| {
-        client.call(api::access::REMOVE, v1::RemoveSubjectRequest { name: name.to_owned() }).await
+        client.call(api::access::REMOVE, v1::RemoveIdentityRequest { name: name.to_owned() }).await
     };
     cut_off(&client, names, remove).await
 }
 
-/// Suspends or removes subjects, and says what is left to do for each.
+/// Suspends or removes identities, and says what is left to do for each.
 async fn cut_off<T>(
     client: &Client,
     names: &[String],
@@ -297,10 +300,11 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
     out::line(&group)?;
     // Warn if the group has no bindings. A mistyped group name silently creates a new group, and
     // this helps the user notice.
-    let is_unbound =
-        |subject: &client::Subject| subject.name == group.as_str() && subject.bindings.is_empty();
+    let is_unbound = |identity: &client::Identity| {
+        identity.name == group.as_str() && identity.bindings.is_empty()
+    };
     if !add.is_empty()
-        && client.subjects().await.is_ok_and(|subjects| subjects.iter().any(is_unbound))
+        && client.identities().await.is_ok_and(|identities| identities.iter().any(is_unbound))
     {
         out::line(format_args!(
             "This group has no roles yet. To grant one, run: coffer access grant {group} ROLE 'PREFIX-*'"

@@ -157,9 +157,9 @@ async fn restore(
     }
 
     if client
-        .subjects()
+        .identities()
         .await
-        .is_ok_and(|subjects| subjects.iter().any(|subject| !subject.is_group))
+        .is_ok_and(|identities| identities.iter().any(|identity| !identity.is_group))
     {
         out::line(
             "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",

@@ -286,7 +286,8 @@ pub(crate) async fn leave(
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let request = LeaveRequest { force, unless_in_use: !yes };
-    let mut response = client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::LEAVE, request).await?;
+    let mut response =
+        client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::LEAVE, request).await?;
     if !response.holders.is_empty() {
         out::error_line("Leaving removes the files of this node's volumes, which are in use by:");
         for holder in &response.holders {

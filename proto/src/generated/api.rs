@@ -335,7 +335,7 @@ pub mod access {
     pub const INVITE: Method<crate::v1::InviteRequest, crate::v1::InviteResponse> = Method::new("/coffer.v1.Access/Invite");
     pub const UPDATE_IDENTITY: Method<crate::v1::UpdateIdentityRequest, crate::v1::AccessChanged> = Method::new("/coffer.v1.Access/UpdateIdentity");
     pub const UPDATE_GROUP: Method<crate::v1::UpdateGroupRequest, crate::v1::AccessChanged> = Method::new("/coffer.v1.Access/UpdateGroup");
-    pub const REMOVE: Method<crate::v1::RemoveSubjectRequest, crate::v1::AccessChanged> = Method::new("/coffer.v1.Access/Remove");
+    pub const REMOVE: Method<crate::v1::RemoveIdentityRequest, crate::v1::AccessChanged> = Method::new("/coffer.v1.Access/Remove");
     pub const LOGIN_LINE: Method<crate::v1::LoginLineRequest, crate::v1::LoginLineResponse> = Method::new("/coffer.v1.Access/LoginLine");
     pub const ADD_LOGIN: Method<crate::v1::AddLoginRequest, crate::v1::AddLoginResponse> = Method::new("/coffer.v1.Access/AddLogin");
     pub const SET_ISSUER: Method<crate::v1::SetIssuerRequest, crate::v1::AccessChanged> = Method::new("/coffer.v1.Access/SetIssuer");
@@ -352,25 +352,25 @@ pub mod sessions {
     pub const REVOKE: Method<crate::v1::RevokeSessionRequest, crate::v1::AccessChanged> = Method::new("/coffer.v1.Sessions/Revoke");
 }
 
-pub mod swarm {
+pub mod cluster {
     use super::*;
-    pub const INIT: Method<crate::v1::InitRequest, crate::v1::InitResponse> = Method::new("/coffer.v1.Swarm/Init");
-    pub const INSPECT: Method<crate::v1::InspectSwarmRequest, crate::v1::InspectSwarmResponse> = Method::new("/coffer.v1.Swarm/Inspect");
-    pub const JOIN: Method<crate::v1::JoinRequest, crate::v1::JoinResponse> = Method::new("/coffer.v1.Swarm/Join");
-    pub const LEAVE: Method<crate::v1::LeaveRequest, crate::v1::LeaveResponse> = Method::new("/coffer.v1.Swarm/Leave");
-    pub const ROTATE_TOKEN: Method<crate::v1::RotateTokenRequest, crate::v1::JoinTokensResponse> = Method::new("/coffer.v1.Swarm/RotateToken");
-    pub const STATUS: Method<crate::v1::StatusRequest, crate::v1::StatusResponse> = Method::new("/coffer.v1.Swarm/Status");
-    pub const TIME: Method<crate::v1::TimeRequest, crate::v1::TimeResponse> = Method::new("/coffer.v1.Swarm/Time");
-    pub const UPDATE: Method<crate::v1::UpdateSwarmRequest, crate::v1::UpdateSwarmResponse> = Method::new("/coffer.v1.Swarm/Update");
-    pub const UNLOCK_KEY: Method<crate::v1::UnlockKeyRequest, crate::v1::UnlockKeyResponse> = Method::new("/coffer.v1.Swarm/UnlockKey");
-    pub const ACTIVATE_UNLOCK_KEY: Method<crate::v1::ActivateUnlockKeyRequest, crate::v1::ActivateUnlockKeyResponse> = Method::new("/coffer.v1.Swarm/ActivateUnlockKey");
-    pub const UNLOCK: Method<crate::v1::UnlockRequest, crate::v1::UnlockResponse> = Method::new("/coffer.v1.Swarm/Unlock");
-    pub const AWAIT_LOCK: Method<crate::v1::AwaitLockRequest, crate::v1::AwaitLockResponse> = Method::new("/coffer.v1.Swarm/AwaitLock");
-    pub const API_PORT: Method<crate::v1::ApiPortRequest, crate::v1::ApiPortResponse> = Method::new("/coffer.v1.Swarm/ApiPort");
-    pub const JOIN_TOKENS: Method<crate::v1::JoinTokensRequest, crate::v1::JoinTokensResponse> = Method::new("/coffer.v1.Swarm/JoinTokens");
-    pub const ROTATE_KEYS: Method<crate::v1::RotateKeysRequest, crate::v1::RotateKeysResponse> = Method::new("/coffer.v1.Swarm/RotateKeys");
-    pub const KEY_STATUS: Method<crate::v1::KeyStatusRequest, crate::v1::KeyStatusResponse> = Method::new("/coffer.v1.Swarm/KeyStatus");
-    pub const WATCH_KEYS: Method<crate::v1::KeyStatusRequest, Streaming<crate::v1::KeyStatusResponse>> = Method::new("/coffer.v1.Swarm/WatchKeys");
+    pub const INIT: Method<crate::v1::InitRequest, crate::v1::InitResponse> = Method::new("/coffer.v1.Cluster/Init");
+    pub const INSPECT: Method<crate::v1::InspectClusterRequest, crate::v1::InspectClusterResponse> = Method::new("/coffer.v1.Cluster/Inspect");
+    pub const JOIN: Method<crate::v1::JoinRequest, crate::v1::JoinResponse> = Method::new("/coffer.v1.Cluster/Join");
+    pub const LEAVE: Method<crate::v1::LeaveRequest, crate::v1::LeaveResponse> = Method::new("/coffer.v1.Cluster/Leave");
+    pub const ROTATE_TOKEN: Method<crate::v1::RotateTokenRequest, crate::v1::JoinTokensResponse> = Method::new("/coffer.v1.Cluster/RotateToken");
+    pub const STATUS: Method<crate::v1::StatusRequest, crate::v1::StatusResponse> = Method::new("/coffer.v1.Cluster/Status");
+    pub const TIME: Method<crate::v1::TimeRequest, crate::v1::TimeResponse> = Method::new("/coffer.v1.Cluster/Time");
+    pub const UPDATE: Method<crate::v1::UpdateClusterRequest, crate::v1::UpdateClusterResponse> = Method::new("/coffer.v1.Cluster/Update");
+    pub const UNLOCK_KEY: Method<crate::v1::UnlockKeyRequest, crate::v1::UnlockKeyResponse> = Method::new("/coffer.v1.Cluster/UnlockKey");
+    pub const ACTIVATE_UNLOCK_KEY: Method<crate::v1::ActivateUnlockKeyRequest, crate::v1::ActivateUnlockKeyResponse> = Method::new("/coffer.v1.Cluster/ActivateUnlockKey");
+    pub const UNLOCK: Method<crate::v1::UnlockRequest, crate::v1::UnlockResponse> = Method::new("/coffer.v1.Cluster/Unlock");
+    pub const AWAIT_LOCK: Method<crate::v1::AwaitLockRequest, crate::v1::AwaitLockResponse> = Method::new("/coffer.v1.Cluster/AwaitLock");
+    pub const API_PORT: Method<crate::v1::ApiPortRequest, crate::v1::ApiPortResponse> = Method::new("/coffer.v1.Cluster/ApiPort");
+    pub const JOIN_TOKENS: Method<crate::v1::JoinTokensRequest, crate::v1::JoinTokensResponse> = Method::new("/coffer.v1.Cluster/JoinTokens");
+    pub const ROTATE_KEYS: Method<crate::v1::RotateKeysRequest, crate::v1::RotateKeysResponse> = Method::new("/coffer.v1.Cluster/RotateKeys");
+    pub const KEY_STATUS: Method<crate::v1::KeyStatusRequest, crate::v1::KeyStatusResponse> = Method::new("/coffer.v1.Cluster/KeyStatus");
+    pub const WATCH_KEYS: Method<crate::v1::KeyStatusRequest, Streaming<crate::v1::KeyStatusResponse>> = Method::new("/coffer.v1.Cluster/WatchKeys");
 }
 
 pub mod tokens {
@@ -380,12 +380,12 @@ pub mod tokens {
     pub const REVOKE: Method<crate::v1::RevokeTokenRequest, crate::v1::ChangeResponse> = Method::new("/coffer.v1.Tokens/Revoke");
 }
 
-pub mod certificates {
+pub mod node_certs {
     use super::*;
-    pub const LOG: Method<crate::v1::CertificateLogRequest, crate::v1::CertificateLogResponse> = Method::new("/coffer.v1.Certificates/Log");
-    pub const VERIFY_LOG: Method<crate::v1::VerifyCertificateLogRequest, crate::v1::VerifyCertificateLogResponse> = Method::new("/coffer.v1.Certificates/VerifyLog");
-    pub const CRL: Method<crate::v1::CrlRequest, crate::v1::CrlResponse> = Method::new("/coffer.v1.Certificates/Crl");
-    pub const TIMELINE: Method<crate::v1::TimelineRequest, crate::v1::TimelineResponse> = Method::new("/coffer.v1.Certificates/Timeline");
+    pub const LOG: Method<crate::v1::CertificateLogRequest, crate::v1::CertificateLogResponse> = Method::new("/coffer.v1.NodeCerts/Log");
+    pub const VERIFY_LOG: Method<crate::v1::VerifyCertificateLogRequest, crate::v1::VerifyCertificateLogResponse> = Method::new("/coffer.v1.NodeCerts/VerifyLog");
+    pub const CRL: Method<crate::v1::CrlRequest, crate::v1::CrlResponse> = Method::new("/coffer.v1.NodeCerts/Crl");
+    pub const TIMELINE: Method<crate::v1::TimelineRequest, crate::v1::TimelineResponse> = Method::new("/coffer.v1.NodeCerts/Timeline");
 }
 
 pub mod nodes {

@@ -713,7 +713,7 @@ pub mod change_trash {
         Purge(super::Blank),
         #[prost(message, tag = "5")]
         Expire(super::Blank),
-        /// The subject whose write needs the memory, or empty for root.
+        /// The identity whose write needs the memory, or empty for root.
         #[prost(string, tag = "6")]
         MakeRoom(::prost::alloc::string::String),
     }
@@ -963,7 +963,7 @@ pub mod workload_part {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FormerAuthors {
     #[prost(string, tag = "1")]
-    pub holder: ::prost::alloc::string::String,
+    pub requester: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub authors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1085,9 +1085,9 @@ pub struct CertRecord {
     pub profile: ::prost::alloc::string::String,
     /// 0: a user. 1: service, grant. 2: service, grant, task, node. 3: ACME key, account.
     #[prost(uint32, tag = "5")]
-    pub holder_kind: u32,
+    pub requester_kind: u32,
     #[prost(string, repeated, tag = "6")]
-    pub holder: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub requester: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "7")]
     pub owner: ::prost::alloc::string::String,
     #[prost(string, optional, tag = "8")]
@@ -1843,7 +1843,7 @@ pub struct WebhookProgress {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Binding {
     #[prost(string, tag = "1")]
-    pub subject: ::prost::alloc::string::String,
+    pub identity: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -1919,11 +1919,11 @@ pub struct FormerLogin {
     #[prost(bool, tag = "4")]
     pub is_blocked: bool,
 }
-/// Who gave a subject a binding, a group or a credential.
+/// Who gave an identity or a group a binding, a group or a credential.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Delegation {
     #[prost(string, tag = "1")]
-    pub subject: ::prost::alloc::string::String,
+    pub identity: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub author: ::core::option::Option<Author>,
     #[prost(oneof = "delegation::Kind", tags = "3, 4, 5, 6")]
@@ -2218,7 +2218,7 @@ pub struct AccessRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestedGrant {
     #[prost(string, tag = "1")]
-    pub subject: ::prost::alloc::string::String,
+    pub identity: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -3570,7 +3570,7 @@ pub mod snapshot_record {
         Exposure(super::ExposurePart),
     }
 }
-/// The subject that started an object's running canary.
+/// The identity that started an object's running canary.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanaryAuthor {
     #[prost(string, tag = "1")]
@@ -3908,7 +3908,7 @@ pub struct Case {
     #[prost(uint64, tag = "6")]
     pub index: u64,
     #[prost(bool, tag = "7")]
-    pub is_by_tenant: bool,
+    pub is_by_team: bool,
     #[prost(uint64, optional, tag = "8")]
     pub closed_at: ::core::option::Option<u64>,
 }

@@ -8,7 +8,7 @@ pub struct AccessChanged {
 pub struct Binding {
     /// An identity or a group.
     #[prost(string, tag = "1")]
-    pub subject: ::prost::alloc::string::String,
+    pub identity: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     /// A name pattern, such as `*`, `shop-*` or `shop-db`.
@@ -189,7 +189,7 @@ pub struct CanIRequest {
     /// Checks this identity or group instead of the caller. The caller must be allowed to see the
     /// bindings for `name`.
     #[prost(string, tag = "4")]
-    pub subject: ::prost::alloc::string::String,
+    pub identity: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanIResponse {
@@ -220,22 +220,22 @@ pub struct WhoRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WhoResponse {
     #[prost(message, repeated, tag = "1")]
-    pub holders: ::prost::alloc::vec::Vec<RightHolder>,
+    pub holders: ::prost::alloc::vec::Vec<PermissionHolder>,
     /// Whether the list was truncated to fit in one response.
     #[prost(bool, tag = "2")]
     pub is_truncated: bool,
-    /// For the right to read a secret, the volumes and services that follow its folder.
+    /// For the permission to read a secret, the volumes and services that follow its folder.
     #[prost(string, repeated, tag = "3")]
-    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub subscribers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RightHolder {
+pub struct PermissionHolder {
     /// An identity, or a built-in group.
     #[prost(string, tag = "1")]
-    pub subject: ::prost::alloc::string::String,
+    pub identity: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
-    /// Set if the subject has only the `use` permission, which lets it get the value by deploying a
+    /// Set if the identity has only the `use` permission, which lets it get the value by deploying a
     /// service.
     #[prost(bool, tag = "3")]
     pub by_use: bool,
@@ -252,7 +252,7 @@ pub struct ListAccessRequest {
 pub struct ListAccessResponse {
     /// Ordered by name.
     #[prost(message, repeated, tag = "1")]
-    pub subjects: ::prost::alloc::vec::Vec<Subject>,
+    pub identities: ::prost::alloc::vec::Vec<Identity>,
     #[prost(string, tag = "2")]
     pub next: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
@@ -261,7 +261,7 @@ pub struct ListAccessResponse {
 /// The fields after `bindings` are set only if the caller may view the access policy for all names
 /// (`*`).
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Subject {
+pub struct Identity {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
@@ -358,7 +358,7 @@ pub struct UpdateIdentityRequest {
     /// needed.
     #[prost(string, tag = "4")]
     pub add_user: ::prost::alloc::string::String,
-    /// A login to remove, in the format of `Subject.logins`. Its sessions are revoked.
+    /// A login to remove, in the format of `Identity.logins`. Its sessions are revoked.
     #[prost(string, tag = "5")]
     pub remove_login: ::prost::alloc::string::String,
     /// The ID of a token to remove. Its sessions are revoked.
@@ -378,7 +378,7 @@ pub struct UpdateGroupRequest {
     pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveSubjectRequest {
+pub struct RemoveIdentityRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
@@ -401,7 +401,7 @@ pub struct AccessToken {
 pub struct AddLoginRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// A binding to grant together with the login. Its subject is ignored.
+    /// A binding to grant together with the login. Its identity is ignored.
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
     /// The "HOST:PORT" to put in the login URL. Defaults to this manager's address.
@@ -551,7 +551,7 @@ pub struct BearerSession {
     pub identity: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub identity_id: ::prost::alloc::string::String,
-    /// The names that represent the session's rights in Vault's API.
+    /// The names that represent the session's permissions in Vault's API.
     #[prost(string, repeated, tag = "6")]
     pub policies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(int64, tag = "7")]
@@ -720,7 +720,7 @@ pub mod access_client {
         /// Removes an identity or a group, with its bindings and sessions.
         pub async fn remove(
             &mut self,
-            request: impl tonic::IntoRequest<super::RemoveSubjectRequest>,
+            request: impl tonic::IntoRequest<super::RemoveIdentityRequest>,
         ) -> Reply<super::AccessChanged> {
             let path = PathAndQuery::from_static("/coffer.v1.Access/Remove");
             client::unary(&mut self.0, path, request.into_request()).await
@@ -834,7 +834,7 @@ pub mod access_server {
         /// Removes an identity or a group, with its bindings and sessions.
         fn remove(
             &self,
-            request: tonic::Request<super::RemoveSubjectRequest>,
+            request: tonic::Request<super::RemoveIdentityRequest>,
         ) -> impl Future<Output = Reply<super::AccessChanged>> + Send;
         /// Returns the login URL without an invitation code, for users whose SSH key is already
         /// registered.
@@ -1002,7 +1002,7 @@ pub mod sessions_client {
             let path = PathAndQuery::from_static("/coffer.v1.Sessions/Lookup");
             client::unary(&mut self.0, path, request.into_request()).await
         }
-        /// Creates a child session, which has the caller's rights and is valid only while its parent is.
+        /// Creates a child session, which has the caller's permissions and is valid only while its parent is.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSessionRequest>,
@@ -1044,7 +1044,7 @@ pub mod sessions_server {
             &self,
             request: tonic::Request<super::OwnSessionRequest>,
         ) -> impl Future<Output = Reply<super::BearerSession>> + Send;
-        /// Creates a child session, which has the caller's rights and is valid only while its parent is.
+        /// Creates a child session, which has the caller's permissions and is valid only while its parent is.
         fn create(
             &self,
             request: tonic::Request<super::CreateSessionRequest>,
@@ -1242,7 +1242,7 @@ pub struct RotationStatus {
     pub length: u32,
     #[prost(uint64, tag = "6")]
     pub timeout_secs: u64,
-    /// The identity or group whose rights the schedule uses, or "root".
+    /// The identity or group whose permissions the schedule uses, or "root".
     #[prost(string, tag = "7")]
     pub author: ::prost::alloc::string::String,
     #[prost(bool, tag = "8")]
@@ -2130,7 +2130,7 @@ pub struct TimelineEntry {
     /// For example "secret web-tls", "volume web", "node ID" or "user alice". For an authority, it is
     /// "cluster", "API" or "workloads".
     #[prost(string, tag = "3")]
-    pub holder: ::prost::alloc::string::String,
+    pub requester: ::prost::alloc::string::String,
     /// Seconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub start_secs: u64,
@@ -2507,7 +2507,7 @@ pub struct Secret {
     pub rollback_target: u32,
     /// The volumes and services that follow its folder. Not set in a list response.
     #[prost(string, repeated, tag = "900")]
-    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub subscribers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "16")]
     pub verdict: ::core::option::Option<Verdict>,
 }
@@ -2805,7 +2805,7 @@ pub struct TransferPlan {
     pub losses: ::prost::alloc::vec::Vec<TransferEffect>,
     /// The volumes and services that follow a folder that changes.
     #[prost(string, repeated, tag = "4")]
-    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub subscribers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferEffect {
@@ -2813,8 +2813,8 @@ pub struct TransferEffect {
     pub verbs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The affected identities and groups, if the caller may see them.
     #[prost(string, repeated, tag = "2")]
-    pub subjects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of affected subjects that are not listed.
+    pub identities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of affected identities that are not listed.
     #[prost(uint64, tag = "3")]
     pub unnamed: u64,
 }
@@ -2902,10 +2902,10 @@ pub struct SecretBatch {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FolderNotices {
     #[prost(string, repeated, tag = "1")]
-    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub subscribers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The IDs of the followers that are volumes, and that the caller may see.
+    /// The IDs of the subscribers that are volumes, and that the caller may see.
     #[prost(string, repeated, tag = "3")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4871,7 +4871,7 @@ pub mod secrets_client {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Copy");
             client::unary(&mut self.0, path, request.into_request()).await
         }
-        /// Sets or changes a rotation schedule, which then uses the caller's rights.
+        /// Sets or changes a rotation schedule, which then uses the caller's permissions.
         pub async fn schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::ScheduleSecretRequest>,
@@ -5000,7 +5000,7 @@ pub mod secrets_server {
             &self,
             request: tonic::Request<super::TransferRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
-        /// Sets or changes a rotation schedule, which then uses the caller's rights.
+        /// Sets or changes a rotation schedule, which then uses the caller's permissions.
         fn schedule(
             &self,
             request: tonic::Request<super::ScheduleSecretRequest>,
@@ -7208,7 +7208,7 @@ pub struct KvPutRequest {
     pub merge: bool,
     /// For an import, the number and times that the version has in the other store. The number must
     /// be higher than any used before. If `is_destroyed` is set, `data` is discarded. A version that
-    /// is destroyed or has a deletion time also requires the right to remove the secret.
+    /// is destroyed or has a deletion time also requires the permission to remove the secret.
     #[prost(message, optional, tag = "210")]
     pub origin: ::core::option::Option<KvVersion>,
 }
@@ -7924,7 +7924,7 @@ pub struct Effect {
     pub is_gain: bool,
     /// The affected identities and built-in groups.
     #[prost(message, optional, tag = "2")]
-    pub subjects: ::core::option::Option<Sample>,
+    pub identities: ::core::option::Option<Sample>,
     #[prost(string, repeated, tag = "3")]
     pub verbs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
@@ -8670,7 +8670,7 @@ pub struct MonitorHeartbeat {
 /// Contains only objects that the caller may see. Each list has just its first few entries.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterOverview {
-    /// Absent if the caller may not see the cluster, in which case `refusal` names the missing right.
+    /// Absent if the caller may not see the cluster, in which case `refusal` names the missing permission.
     #[prost(message, optional, tag = "1")]
     pub status: ::core::option::Option<StatusResponse>,
     #[prost(string, tag = "2")]
@@ -10857,7 +10857,7 @@ pub struct Cert {
     pub profile: ::prost::alloc::string::String,
     /// For example `service web`, `task web.2`, `user alice` or `acme KEY`.
     #[prost(string, tag = "4")]
-    pub holder: ::prost::alloc::string::String,
+    pub requester: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub usage: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
@@ -10918,10 +10918,10 @@ pub struct RevokeCertRequest {
     /// Accepts a whole serial number that has no record. Only admins over `*` may set it.
     #[prost(bool, tag = "3")]
     pub is_unlisted: bool,
-    /// Instead of `serial`, revokes all certificates of a holder such as `team shop-*`, and frees
+    /// Instead of `serial`, revokes all certificates of a requester such as `team shop-*`, and frees
     /// their quota. Only admins over `*` may set it.
     #[prost(string, tag = "4")]
-    pub holder: ::prost::alloc::string::String,
+    pub requester: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewCertsRequest {
@@ -11003,7 +11003,7 @@ pub struct CertProfile {
     /// If set, a service's certificates also carry `spiffe://TRUST_DOMAIN/service/NAME`.
     #[prost(string, tag = "9")]
     pub trust_domain: ::prost::alloc::string::String,
-    /// How many certificates one holder may get per hour from each manager. Defaults to 100.
+    /// How many certificates one requester may get per hour from each manager. Defaults to 100.
     #[prost(uint32, tag = "10")]
     pub per_hour: u32,
     /// The log index of the last change.

@@ -11,7 +11,7 @@ pub(crate) trait Access: Send + Sync + 'static {
     fn invite(&self, request: Request<coffer_proto::v1::InviteRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InviteResponse>> + Send { not_faked(request) }
     fn update_identity(&self, request: Request<coffer_proto::v1::UpdateIdentityRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { not_faked(request) }
     fn update_group(&self, request: Request<coffer_proto::v1::UpdateGroupRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { not_faked(request) }
-    fn remove(&self, request: Request<coffer_proto::v1::RemoveSubjectRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { not_faked(request) }
+    fn remove(&self, request: Request<coffer_proto::v1::RemoveIdentityRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { not_faked(request) }
     fn login_line(&self, request: Request<coffer_proto::v1::LoginLineRequest>) -> impl Future<Output = Reply<coffer_proto::v1::LoginLineResponse>> + Send { not_faked(request) }
     fn add_login(&self, request: Request<coffer_proto::v1::AddLoginRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AddLoginResponse>> + Send { not_faked(request) }
     fn set_issuer(&self, request: Request<coffer_proto::v1::SetIssuerRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { not_faked(request) }
@@ -31,7 +31,7 @@ impl<T: Access> coffer_proto::v1::access_server::Access for WithDefaults<T> {
     fn invite(&self, request: Request<coffer_proto::v1::InviteRequest>) -> impl Future<Output = Reply<coffer_proto::v1::InviteResponse>> + Send { self.0.invite(request) }
     fn update_identity(&self, request: Request<coffer_proto::v1::UpdateIdentityRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { self.0.update_identity(request) }
     fn update_group(&self, request: Request<coffer_proto::v1::UpdateGroupRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { self.0.update_group(request) }
-    fn remove(&self, request: Request<coffer_proto::v1::RemoveSubjectRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { self.0.remove(request) }
+    fn remove(&self, request: Request<coffer_proto::v1::RemoveIdentityRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { self.0.remove(request) }
     fn login_line(&self, request: Request<coffer_proto::v1::LoginLineRequest>) -> impl Future<Output = Reply<coffer_proto::v1::LoginLineResponse>> + Send { self.0.login_line(request) }
     fn add_login(&self, request: Request<coffer_proto::v1::AddLoginRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AddLoginResponse>> + Send { self.0.add_login(request) }
     fn set_issuer(&self, request: Request<coffer_proto::v1::SetIssuerRequest>) -> impl Future<Output = Reply<coffer_proto::v1::AccessChanged>> + Send { self.0.set_issuer(request) }

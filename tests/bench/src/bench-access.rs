@@ -15,7 +15,7 @@ use bench::load::{connection_count, run_load};
 use bench::wire::Wire;
 use clap::Parser;
 use coffer_core::access::{
-    Binding, FOREVER, Identity, Kind, Login, Names, Policy, Role, SubjectName, Verb,
+    Binding, FOREVER, Identity, IdentityName, Kind, Login, Names, Policy, Role, Verb,
 };
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::time::Timestamp;
@@ -122,7 +122,7 @@ async fn cpu_us(program: &Path, dir: &Path, has_permissions: bool, secs: f64) ->
 
 fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
     (0..BINDINGS_EACH).map(move |n| v1::Binding {
-        subject: format!("person{identity}"),
+        identity: format!("person{identity}"),
         role: "developer".to_owned(),
         names: format!("team{identity}-{n}-*"),
         until: 0,
@@ -133,8 +133,8 @@ fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
 /// local group's default role, so that a user has only the permissions of its own bindings.
 async fn bind_all(daemon: &Daemon) -> Result<()> {
     let mut access = AccessClient::new(daemon.connect().await?);
-    let [subject, role, names] = ["local:coffer", "viewer", "*"].map(str::to_owned);
-    let binding = Some(v1::Binding { subject, role, names, until: 0 });
+    let [identity_name, role, names] = ["local:coffer", "viewer", "*"].map(str::to_owned);
+    let binding = Some(v1::Binding { identity: identity_name, role, names, until: 0 });
     access.revoke(RevokeRequest { binding }).await?;
 
     let mut swarm = v1::cluster_client::ClusterClient::new(daemon.connect().await?);
@@ -165,14 +165,19 @@ fn decision_us() -> Result<f64> {
     let mut policy = Policy::empty();
     let node = NodeId::from_entropy([1; 17]);
     for number in 0..IDENTITIES {
-        let name = SubjectName::parse(&format!("person{number}"))?;
+        let name = IdentityName::parse(&format!("person{number}"))?;
         let mut identity = Identity::new(ObjectId::MIN, name.clone());
         identity.logins.insert(Login::User(node, FIRST_UID + number));
         policy.put_identity(identity);
         for binding in bindings_of(number) {
-            let subject = name.clone();
+            let identity_name = name.clone();
             let names = Names::parse(&binding.names)?;
-            policy.put_binding(Binding { subject, role: Role::Developer, names, until: FOREVER });
+            policy.put_binding(Binding {
+                identity: identity_name,
+                role: Role::Developer,
+                names,
+                until: FOREVER,
+            });
         }
     }
     let requests: Vec<_> =

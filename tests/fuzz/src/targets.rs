@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use coffer_core::access::{Issuer, JwtLogin, Network, PolicyFile, SubjectName};
+use coffer_core::access::{IdentityName, Issuer, JwtLogin, Network, PolicyFile};
 use coffer_core::cluster::balancer::{Balancers, ProxyHeader};
 use coffer_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target};
 use coffer_core::service::assignment::TaskMetadata;
-use coffer_core::template::{Subject, Template, TemplateLookup, WorkBudget};
+use coffer_core::template::{Template, TemplateData, TemplateLookup, WorkBudget};
 use coffer_core::time::Timestamp;
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::acme::{Jws, Nonce, Operation, Sender, parse_certificate_id};
@@ -342,9 +342,9 @@ pub fn oidc(data: &[u8]) {
         assert!(!format!("{}{}", codes.user_code, codes.url).contains(char::is_control));
     }
     let text = String::from_utf8_lossy(data);
-    if let Ok(group) = SubjectName::parse(&format!("corp:{text}")) {
+    if let Ok(group) = IdentityName::parse(&format!("corp:{text}")) {
         assert!(!group.as_str().contains(|c: char| c.is_control() || c.is_whitespace()));
-        assert_eq!(SubjectName::parse(group.as_str()), Ok(group));
+        assert_eq!(IdentityName::parse(group.as_str()), Ok(group));
     }
     if let Ok(issuer) = Issuer::parse(&text) {
         assert_eq!(Issuer::parse(&issuer.to_line()), Ok(issuer));
@@ -433,7 +433,7 @@ pub fn template(data: &[u8]) {
         slot: 1,
         team: String::new(),
     };
-    let subject = Subject {
+    let subject = TemplateData {
         task: TaskId::from_entropy([2; 17]),
         facts: &facts,
         node_id: "node",

@@ -10,7 +10,9 @@ use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::service::{Grant, TaskSpec};
-use coffer_core::template::{self, Subject, Template, TemplateError, TemplateLookup, WorkBudget};
+use coffer_core::template::{
+    self, Template, TemplateData, TemplateError, TemplateLookup, WorkBudget,
+};
 use coffer_memory::{GuardError, Guarded};
 use coffer_os::simulation::blocking_or_never;
 use ring::digest::{Context, SHA256};
@@ -111,10 +113,10 @@ impl Renderer<'_> {
         &self.recipient.spec
     }
 
-    fn subject(&self) -> Result<Subject<'_>, RenderError> {
+    fn data(&self) -> Result<TemplateData<'_>, RenderError> {
         let Recipient { task, facts, node, platform, .. } = self.recipient;
         let (os, architecture) = platform.as_ref().map_or((OS, ARCH), |(os, arch)| (os, arch));
-        Ok(Subject {
+        Ok(TemplateData {
             task: *task,
             facts: facts.as_deref().ok_or(RenderError::Unknown)?,
             node_id: &node.node_id,
@@ -130,7 +132,7 @@ impl Renderer<'_> {
         if !text.contains("{{") {
             return Ok(text.to_owned());
         }
-        Ok(template::render_text(text, &self.subject()?, &self.work)?)
+        Ok(template::render_text(text, &self.data()?, &self.work)?)
     }
 
     /// Renders the environment. Only the values may contain templates.
@@ -177,7 +179,7 @@ impl Renderer<'_> {
 
         let template = Template::parse_within(value.content.expose(), &self.work)?;
         // Intermediate buffers are wiped when they are freed.
-        let rendered = template.render(&self.subject()?, Some(&mut look_up), &self.work)?;
+        let rendered = template.render(&self.data()?, Some(&mut look_up), &self.work)?;
         let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         if rendered.len() >= end {
             return Err(RenderError::Long { class, end });

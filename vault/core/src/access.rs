@@ -45,7 +45,7 @@ pub use identity::{
 pub use issuer::{Issuer, IssuerKind, IssuerKindError, OidcClient, Redirect};
 pub use jwt_login::{JwtLogin, JwtLoginError};
 pub use names::{
-    IssuerName, IssuerNameError, Names, NamesError, SOCKET_GROUP, SubjectName, SubjectNameError,
+    IdentityName, IdentityNameError, IssuerName, IssuerNameError, Names, NamesError, SOCKET_GROUP,
     TLS_CA_GROUP,
 };
 pub use permissions::{Permissions, RequiredPermission};

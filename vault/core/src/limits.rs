@@ -50,7 +50,7 @@ pub const GROUPS_MAX: usize = 1_000;
 pub const BINDINGS_MAX: usize = 10_000;
 /// The maximum number of bindings per identity or group. Each access check scans the bindings of
 /// the caller and its groups.
-pub const SUBJECT_BINDINGS_MAX: usize = 100;
+pub const IDENTITY_BINDINGS_MAX: usize = 100;
 /// The maximum number of groups per identity, which also bounds the cost of an access check.
 pub const IDENTITY_GROUPS_MAX: usize = 32;
 /// The maximum number of logins, such as SSH keys and local users, per identity.
@@ -196,9 +196,9 @@ pub const RESEAL_BATCH_BYTES: usize = 1 << 20;
 /// The number of authors that a service, volume or ACME key remembers.
 pub const AUTHORS_MAX: usize = 64;
 pub const SPONSORS_MAX: usize = 32;
-/// The number of bindings up to which a lead may grant within a team, in all and to one subject.
+/// The number of bindings up to which a lead may grant within a team, in all and to one identity.
 pub const TEAM_BINDINGS_MAX: usize = 1_000;
-pub const TEAM_SUBJECT_BINDINGS_MAX: usize = 45;
+pub const TEAM_IDENTITY_BINDINGS_MAX: usize = 45;
 
 /// The number of ended links, such as bindings and grants, that are kept exactly for each team.
 pub const LEDGER_LINKS_MAX: usize = 8_192;

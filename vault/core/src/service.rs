@@ -10,7 +10,7 @@ pub mod volume;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::access::{Approver, Names, SubjectName};
+use crate::access::{Approver, IdentityName, Names};
 use crate::catalog::labels::{self as catalog_labels, CatalogLabelError};
 use crate::environment::{FIELDS_DIR, FOLDERS_MAX, INDEX_FILE};
 use crate::id::ServiceId;
@@ -488,7 +488,7 @@ pub struct Service {
     pub changed_by: Option<Approver>,
     /// The callers other than root who created or changed it, with their sponsors, oldest first. A
     /// later change by someone else need not undo theirs.
-    pub authors: Vec<SubjectName>,
+    pub authors: Vec<IdentityName>,
     /// The caller who approved its folders, or `None` if it was root.
     pub approver: Option<Approver>,
     /// Whether something in its folders was left out when they were last read. It is recorded so

@@ -145,7 +145,7 @@ impl WorkBudget {
 
 /// The task and node data that is available to a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subject<'a> {
+pub struct TemplateData<'a> {
     pub task: TaskId,
     pub facts: &'a TaskMetadata,
     pub node_id: &'a str,
@@ -178,31 +178,31 @@ impl Template {
     /// fields, but not `secret`, `config` or `env`.
     pub fn render(
         &self,
-        subject: &Subject<'_>,
+        data: &TemplateData<'_>,
         resolver: Option<&mut TemplateResolver<'_>>,
         work: &WorkBudget,
     ) -> Result<Vec<u8>, TemplateError> {
         // Charge for the service's labels, because they are copied into the template's input.
-        let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
+        let labels = usize::try_from(data.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
         work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
-        Evaluator::new(&self.named, resolver, work).render(&self.nodes, subject.value())
+        Evaluator::new(&self.named, resolver, work).render(&self.nodes, data.value())
     }
 }
 
 /// Renders a non-secret string, such as a variable or hostname, with lookups disabled.
 pub fn render_text(
     text: &str,
-    subject: &Subject<'_>,
+    data: &TemplateData<'_>,
     work: &WorkBudget,
 ) -> Result<String, TemplateError> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    let rendered = Template::parse_within(text.as_bytes(), work)?.render(subject, None, work)?;
+    let rendered = Template::parse_within(text.as_bytes(), work)?.render(data, None, work)?;
     Ok(String::from_utf8_lossy(&rendered).into_owned())
 }
 
-impl Subject<'_> {
+impl TemplateData<'_> {
     fn value(&self) -> Value {
         let Self { task, facts, node_id, hostname, os, architecture } = *self;
         let is_global = facts.slot == 0;

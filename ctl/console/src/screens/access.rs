@@ -27,7 +27,7 @@ const PAGE_SIZE: u32 = 100;
 
 pub(super) fn routes() -> Router<Cluster> {
     Router::new()
-        .route("/access", get(subjects))
+        .route("/access", get(identities))
         .route("/requests", get(requests::list))
         .route("/request", get(requests::review))
         .route("/approve", post(requests::approve))
@@ -47,34 +47,34 @@ struct Position {
 }
 
 #[derive(Template)]
-#[template(path = "access/subjects.html")]
-struct SubjectsPage {
+#[template(path = "access/identities.html")]
+struct IdentitiesPage {
     now: i64,
     requests: Result<RequestList, ConsoleError>,
-    subjects: Result<v1::ListAccessResponse, ConsoleError>,
+    identities: Result<v1::ListAccessResponse, ConsoleError>,
     caller: v1::WhoAmIResponse,
 }
 
-fn status_badge(subject: &v1::Subject, now: i64) -> Badge {
-    let status = wording::access::status(subject, now);
+fn status_badge(identity: &v1::Identity, now: i64) -> Badge {
+    let status = wording::access::status(identity, now);
     match status.as_str() {
-        "" => Tone::Plain.badge(if subject.is_group { "group" } else { "identity" }),
+        "" => Tone::Plain.badge(if identity.is_group { "group" } else { "identity" }),
         "suspended" | "expired" => Tone::Bad.badge(status),
         "invited" | "no login" => Tone::Info.badge(status),
         _ => Tone::Good.badge("active"),
     }
 }
 
-async fn subjects(
+async fn identities(
     State(cluster): State<Cluster>,
     Query(Position { after }): Query<Position>,
 ) -> Result<Page, ConsoleError> {
-    let (requests, subjects, caller) = join3(
+    let (requests, identities, caller) = join3(
         RequestList::load(&cluster, String::new()),
         call!(cluster, AccessClient::list(v1::ListAccessRequest { limit: PAGE_SIZE, after })),
         call!(cluster, AccessClient::who_am_i(v1::WhoAmIRequest {})),
     )
     .await;
-    let page = SubjectsPage { now: cluster.now(), requests, subjects, caller: caller? };
+    let page = IdentitiesPage { now: cluster.now(), requests, identities, caller: caller? };
     Ok(Page::new(Section::Access, "Access", &page))
 }

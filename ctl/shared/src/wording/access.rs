@@ -2,23 +2,23 @@
 
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::{
-    AccessRequest, Effect, PermissionHolder, Sample, Subject, TransferEffect, TransferPlan,
+    AccessRequest, Effect, Identity, PermissionHolder, Sample, TransferEffect, TransferPlan,
 };
 
 /// Returns an identity's status. The status is empty for a group, and for an identity whose details
 /// the manager withheld because the caller may not see all access rules.
-pub fn status(subject: &Subject, now_ns: i64) -> String {
-    let word = match subject {
-        Subject { is_group: true, .. } => "",
-        Subject { is_suspended: true, .. } => "suspended",
-        Subject { until, .. } if (1..=now_ns).contains(until) => "expired",
-        Subject { invited_until, logins, .. } if *invited_until > now_ns && logins.is_empty() => {
+pub fn status(identity: &Identity, now_ns: i64) -> String {
+    let word = match identity {
+        Identity { is_group: true, .. } => "",
+        Identity { is_suspended: true, .. } => "suspended",
+        Identity { until, .. } if (1..=now_ns).contains(until) => "expired",
+        Identity { invited_until, logins, .. } if *invited_until > now_ns && logins.is_empty() => {
             "invited"
         }
-        Subject { id, .. } if id.is_empty() => "",
-        Subject { logins, tokens, .. } if logins.is_empty() && tokens.is_empty() => "no login",
-        Subject { until: 0, .. } => "active",
-        Subject { until, .. } => {
+        Identity { id, .. } if id.is_empty() => "",
+        Identity { logins, tokens, .. } if logins.is_empty() && tokens.is_empty() => "no login",
+        Identity { until: 0, .. } => "active",
+        Identity { until, .. } => {
             let until = Timestamp::from_nanos(until.unsigned_abs());
             return format!("until {}", until.to_second());
         }
@@ -29,7 +29,9 @@ pub fn status(subject: &Subject, now_ns: i64) -> String {
 /// Describes how an identity came to have a permission.
 pub fn via(holder: &PermissionHolder) -> String {
     let source = match &holder.binding {
-        Some(binding) if binding.subject != holder.subject => format!("group {}", binding.subject),
+        Some(binding) if binding.identity != holder.identity => {
+            format!("group {}", binding.identity)
+        }
         _ => "own binding".to_owned(),
     };
     if holder.by_use { format!("{source}, through a service that it deploys") } else { source }
@@ -81,14 +83,14 @@ pub fn format_sample(sample: &Sample) -> String {
 pub fn transfer_effects(plan: &TransferPlan) -> impl Iterator<Item = String> {
     [("Gains", &plan.gains), ("Loses", &plan.losses)].into_iter().flat_map(|(heading, effects)| {
         effects.iter().map(move |effect| {
-            format!("{heading} {}: {}", effect.verbs.join(", "), subjects(effect))
+            format!("{heading} {}: {}", effect.verbs.join(", "), identities(effect))
         })
     })
 }
 
-fn subjects(effect: &TransferEffect) -> String {
+fn identities(effect: &TransferEffect) -> String {
     const HINT: &str = "(only admins and auditors can see names)";
-    match (effect.subjects.join(", ").as_str(), effect.unnamed) {
+    match (effect.identities.join(", ").as_str(), effect.unnamed) {
         (names, 0) => names.to_owned(),
         ("", 1) => format!("1 identity or group {HINT}"),
         ("", count) => format!("{count} identities or groups {HINT}"),

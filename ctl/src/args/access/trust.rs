@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use coffer_core::access::{IssuerKind, IssuerName, Names, Network, Role, SubjectName};
+use coffer_core::access::{IdentityName, IssuerKind, IssuerName, Names, Network, Role};
 use coffer_pki::url::HttpsUrl;
 
 use super::EndArgs;
@@ -100,8 +100,8 @@ pub(crate) struct ProgramArgs {
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Identity that the program logs in as (created if needed)
-    #[arg(value_name = "NAME", value_parser = SubjectName::parse)]
-    pub(crate) name: SubjectName,
+    #[arg(value_name = "NAME", value_parser = IdentityName::parse)]
+    pub(crate) name: IdentityName,
 }
 
 #[derive(Debug, Subcommand)]

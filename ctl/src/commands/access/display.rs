@@ -34,6 +34,6 @@ pub(super) fn expiry_field(until: i64) -> Value {
 
 /// Converts bindings to JSON.
 pub(super) fn bindings_to_json(bindings: &[Binding]) -> Value {
-    let to_json = |Binding { subject, role, names, until }: &Binding| json!({"Subject": subject, "Role": role, "Names": names, "Until": expiry_field(*until)});
+    let to_json = |Binding { identity, role, names, until }: &Binding| json!({"Identity": identity, "Role": role, "Names": names, "Until": expiry_field(*until)});
     bindings.iter().map(to_json).collect()
 }

@@ -10,9 +10,9 @@ use crate::human;
 
 /// Formats an effect, such as `alice, bob gain read on secret/shop-* until ... (today: shop-db)`.
 pub(super) fn format_effect(effect: &Effect) -> String {
-    let subjects = effect.subjects.clone().unwrap_or_default();
+    let identities = effect.identities.clone().unwrap_or_default();
     let verb = if effect.is_gain { "gain" } else { "lose" };
-    let suffix = if subjects.count == 1 { "s" } else { "" };
+    let suffix = if identities.count == 1 { "s" } else { "" };
 
     let from = match effect.from {
         None => String::new(),
@@ -28,7 +28,7 @@ pub(super) fn format_effect(effect: &Effect) -> String {
 
     format!(
         "{} {verb}{suffix} {}{from}{until}{}",
-        format_sample(&subjects),
+        format_sample(&identities),
         format_permission(effect),
         objects(effect)
     )
@@ -40,7 +40,7 @@ pub(super) fn effects_to_json(effects: &[Effect]) -> Value {
     let effect_json = |effect: &Effect| {
         json!({
             "Gain": effect.is_gain,
-            "Subjects": effect.subjects.as_ref().map(sample_json),
+            "Identities": effect.identities.as_ref().map(sample_json),
             "Verbs": effect.verbs,
             "Kind": effect.kind,
             "Names": effect.names,
@@ -59,12 +59,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn effect_shows_subjects_permission_period_and_objects() {
+    fn effect_shows_identities_permission_period_and_objects() {
         let sample = |first: &str, count, is_truncated| {
             Some(Sample { first: vec![first.to_owned()], count, is_truncated })
         };
         let loss = Effect {
-            subjects: sample("ann", 1, false),
+            identities: sample("ann", 1, false),
             verbs: vec!["read".to_owned()],
             kind: "audit".to_owned(),
             until: 2 * human::NS_PER_SEC,
@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(format_effect(&loss), "ann loses read on audit");
         let gain = Effect {
             is_gain: true,
-            subjects: sample("ann", 3, false),
+            identities: sample("ann", 3, false),
             kind: "secret".to_owned(),
             names: "a-*".to_owned(),
             except: vec!["a-x".to_owned()],

@@ -1,21 +1,21 @@
 //! `coffer access ls`, `inspect` and `who`. The managers limit the results to what the caller can
 //! see.
 
-use coffer_core::access::SubjectName;
+use coffer_core::access::IdentityName;
 use coffer_proto::v1::WhoResponse;
 use coffer_shared::wording::access::{status, via};
 use serde_json::{Value, json};
 
 use super::display;
 use crate::args::{ListArgs, PermissionArgs};
-use crate::client::{Client, Labels, PermissionHolder, Subject};
+use crate::client::{Client, Labels, PermissionHolder, Identity};
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::{clock, out};
 
-const SUBJECT_COLUMNS: &[Column] = &[
+const IDENTITY_COLUMNS: &[Column] = &[
     shown("Name", "NAME"),
     shown("Type", "TYPE"),
     shown("Status", "STATUS"),
@@ -36,48 +36,48 @@ const HOLDER_COLUMNS: &[Column] = &[
 /// The error for an identity or group that does not exist or that the caller cannot see.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("identity or group {0} not found, or not visible to you; see 'coffer access ls'")]
-struct NotListed(SubjectName);
+struct NotListed(IdentityName);
 
 /// Lists identities and groups.
 pub(super) async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let subjects = Client::connect(host).await?.subjects().await?;
+    let identities = Client::connect(host).await?.identities().await?;
     let now_ns = clock::now_ns();
-    let rows = subjects.iter().map(|subject| subject_row(subject, now_ns)).collect();
-    Listing { columns: SUBJECT_COLUMNS, rows }.print(&format)
+    let rows = identities.iter().map(|identity| identity_row(identity, now_ns)).collect();
+    Listing { columns: IDENTITY_COLUMNS, rows }.print(&format)
 }
 
-fn subject_row(subject: &Subject, now_ns: i64) -> Row {
-    let bindings: Vec<_> = subject.bindings.iter().map(display::format_binding).collect();
+fn identity_row(identity: &Identity, now_ns: i64) -> Row {
+    let bindings: Vec<_> = identity.bindings.iter().map(display::format_binding).collect();
     let cells = vec![
-        subject.name.clone(),
-        kind(subject).to_owned(),
-        status(subject, now_ns),
-        subject.groups.join(", "),
+        identity.name.clone(),
+        kind(identity).to_owned(),
+        status(identity, now_ns),
+        identity.groups.join(", "),
         bindings.join(", "),
-        subject.logins.join(", "),
-        subject.sessions.to_string(),
+        identity.logins.join(", "),
+        identity.sessions.to_string(),
     ];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 
-fn kind(subject: &Subject) -> &'static str {
-    if subject.is_group { "group" } else { "identity" }
+fn kind(identity: &Identity) -> &'static str {
+    if identity.is_group { "group" } else { "identity" }
 }
 
-/// Prints the details of the named subjects.
+/// Prints the details of the named identities.
 pub(super) async fn inspect(
     host: &Host,
     format: Option<&str>,
-    names: &[SubjectName],
+    names: &[IdentityName],
 ) -> Result<(), Failure> {
     let format = InspectFormat::parse(format)?;
-    let subjects = Client::connect(host).await?.subjects().await?;
+    let identities = Client::connect(host).await?.identities().await?;
     let mut documents = Vec::new();
     let mut errors = Vec::new();
     for name in names {
-        match subjects.iter().find(|subject| subject.name == name.as_str()) {
-            Some(subject) => documents.push(document(subject, &subjects)),
+        match identities.iter().find(|identity| identity.name == name.as_str()) {
+            Some(identity) => documents.push(document(identity, &identities)),
             None => errors.push(NotListed(name.clone())),
         }
     }
@@ -85,21 +85,21 @@ pub(super) async fn inspect(
     exit::combine_errors(errors)
 }
 
-fn document(subject: &Subject, subjects: &[Subject]) -> Value {
-    let members = subjects.iter().filter(|member| member.groups.contains(&subject.name));
+fn document(identity: &Identity, identities: &[Identity]) -> Value {
+    let members = identities.iter().filter(|member| member.groups.contains(&identity.name));
     json!({
-        "ID": subject.id,
-        "Name": subject.name,
-        "Type": kind(subject),
-        "Bindings": display::bindings_to_json(&subject.bindings),
-        "Groups": subject.groups,
+        "ID": identity.id,
+        "Name": identity.name,
+        "Type": kind(identity),
+        "Bindings": display::bindings_to_json(&identity.bindings),
+        "Groups": identity.groups,
         "Members": members.map(|member| member.name.as_str()).collect::<Vec<_>>(),
-        "Logins": subject.logins,
-        "Tokens": subject.tokens.iter().map(|token| token.id.as_str()).collect::<Vec<_>>(),
-        "Sessions": subject.sessions,
-        "Suspended": subject.is_suspended,
-        "Until": display::expiry_field(subject.until),
-        "InvitedUntil": display::expiry_field(subject.invited_until),
+        "Logins": identity.logins,
+        "Tokens": identity.tokens.iter().map(|token| token.id.as_str()).collect::<Vec<_>>(),
+        "Sessions": identity.sessions,
+        "Suspended": identity.is_suspended,
+        "Until": display::expiry_field(identity.until),
+        "InvitedUntil": display::expiry_field(identity.invited_until),
     })
 }
 
@@ -133,7 +133,7 @@ fn holder_row(holder: PermissionHolder) -> Row {
     let source = via(&holder);
     let binding = holder.binding.unwrap_or_default();
     let cells = vec![
-        holder.subject,
+        holder.identity,
         binding.role,
         binding.names,
         display::expiry_cell(binding.until),
@@ -151,18 +151,18 @@ mod tests {
     fn status_shows_whether_identity_can_log_in() {
         let id = "i".to_owned();
         let logins = vec!["host-1:1000".to_owned()];
-        let active = || Subject { id: id.clone(), logins: logins.clone(), ..Subject::default() };
-        for (subject, expected) in [
+        let active = || Identity { id: id.clone(), logins: logins.clone(), ..Identity::default() };
+        for (identity, expected) in [
             (active(), "active"),
-            (Subject { is_suspended: true, until: 1, ..active() }, "suspended"),
-            (Subject { until: 5, ..active() }, "expired"),
-            (Subject { until: 2 * human::NS_PER_SEC, ..active() }, "until 1970-01-01T00:00:02Z"),
-            (Subject { invited_until: 6, logins: Vec::new(), ..active() }, "invited"),
-            (Subject { invited_until: 6, ..active() }, "active"),
-            (Subject { invited_until: 5, logins: Vec::new(), ..active() }, "no login"),
-            (Subject::default(), ""),
+            (Identity { is_suspended: true, until: 1, ..active() }, "suspended"),
+            (Identity { until: 5, ..active() }, "expired"),
+            (Identity { until: 2 * human::NS_PER_SEC, ..active() }, "until 1970-01-01T00:00:02Z"),
+            (Identity { invited_until: 6, logins: Vec::new(), ..active() }, "invited"),
+            (Identity { invited_until: 6, ..active() }, "active"),
+            (Identity { invited_until: 5, logins: Vec::new(), ..active() }, "no login"),
+            (Identity::default(), ""),
         ] {
-            assert_eq!(status(&subject, 5), expected);
+            assert_eq!(status(&identity, 5), expected);
         }
     }
 }

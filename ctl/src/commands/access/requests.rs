@@ -51,9 +51,9 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     }
 
     let next_step = if approvers.is_empty() {
-        let subject = request.binding.clone().unwrap_or_default().subject;
+        let identity = request.binding.clone().unwrap_or_default().identity;
         format!(
-            "Nobody can approve this, because no other identity is an admin over these names for that long.\nRoot on a manager can grant it:\n\n    coffer access grant {subject} {role} '{names}' --for {}",
+            "Nobody can approve this, because no other identity is an admin over these names for that long.\nRoot on a manager can grant it:\n\n    coffer access grant {identity} {role} '{names}' --for {}",
             format_duration(duration_secs)
         )
     } else {
@@ -90,7 +90,7 @@ fn row(request: &AccessRequest) -> Row {
         if is_open(request) { additions(request).join("; ") } else { String::new() };
     let cells = vec![
         request.id.clone(),
-        binding.subject,
+        binding.identity,
         binding.role,
         binding.names,
         format_duration(request.duration_secs),
@@ -127,7 +127,7 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     let binding = request.binding.unwrap_or_default();
     Ok(out::line(format_args!(
         "{} is now {}.",
-        binding.subject,
+        binding.identity,
         display::format_binding(&binding)
     ))?)
 }
@@ -141,7 +141,7 @@ fn format_request(request: &AccessRequest) -> String {
     let binding = request.binding.clone().unwrap_or_default();
     format!(
         "{} requests the {} role over {} for {}.\nReason: {}\nThis would grant:\n  {}",
-        binding.subject,
+        binding.identity,
         binding.role,
         binding.names,
         format_duration(request.duration_secs),

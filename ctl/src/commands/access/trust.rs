@@ -15,7 +15,7 @@ use crate::args::ListArgs;
 use crate::args::trust::{
     AccessTokenCommand, CreateAccessTokenArgs, ProgramArgs, TrustArgs, TrustCommand,
 };
-use crate::client::{self, Client, IdentityChange, Labels, Subject};
+use crate::client::{self, Client, Identity, IdentityChange, Labels};
 use crate::commands::exposure;
 use crate::commands::if_missing::{Existing, is_same_set};
 use crate::commands::login::{JWT_VARIABLE, POD_DIR};
@@ -83,7 +83,7 @@ async fn add(
         method: Some(method),
     };
     let existing =
-        client.subjects().await?.into_iter().find(|subject| subject.name == name.as_str());
+        client.identities().await?.into_iter().find(|identity| identity.name == name.as_str());
     let shared_note = existing.as_ref().map(shared_permissions);
 
     let added = client.call(api::access::ADD_LOGIN, login).await?;
@@ -101,13 +101,13 @@ async fn add(
 
 /// Describes an existing identity's logins and roles. All logins of an identity have the same
 /// permissions, so a pipeline that needs different ones should use a separate identity.
-fn shared_permissions(subject: &Subject) -> String {
-    let logins = subject.logins.iter().map(|login| format!("logs in with {login}"));
-    let tokens = subject.tokens.iter().map(|token| format!("logs in with token {}", token.id));
+fn shared_permissions(identity: &Identity) -> String {
+    let logins = identity.logins.iter().map(|login| format!("logs in with {login}"));
+    let tokens = identity.tokens.iter().map(|token| format!("logs in with token {}", token.id));
     let roles =
-        subject.bindings.iter().map(|binding| format!("is {}", display::format_binding(binding)));
-    let groups = subject.groups.iter().map(|group| format!("is in the group {group}"));
-    let name = &subject.name;
+        identity.bindings.iter().map(|binding| format!("is {}", display::format_binding(binding)));
+    let groups = identity.groups.iter().map(|group| format!("is in the group {group}"));
+    let name = &identity.name;
     let first =
         format!("Note: {name} already exists, and all of its logins share the same permissions.");
     let facts =
@@ -214,19 +214,19 @@ async fn find_token(
 ) -> Result<Option<Existing<()>>, Failure> {
     let ProgramArgs { name, role, names, .. } = &args.program;
     let client = Client::connect(host).await?;
-    let subjects = client.subjects().await?;
-    let Some(subject) = subjects.iter().find(|subject| subject.name == name.as_str()) else {
+    let identities = client.identities().await?;
+    let Some(identity) = identities.iter().find(|identity| identity.name == name.as_str()) else {
         return Ok(None);
     };
 
     let binding =
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, 0));
-    let has_role = binding.is_none_or(|binding| subject.bindings.contains(&binding));
+    let has_role = binding.is_none_or(|binding| identity.bindings.contains(&binding));
     let from: Vec<_> = args.from.iter().map(ToString::to_string).collect();
 
     let now = client.who_am_i().await?.now;
     let until = args.end.resolve(now);
-    let valid = subject.tokens.iter().filter(|token| token.until > now);
+    let valid = identity.tokens.iter().filter(|token| token.until > now);
     Ok(Existing::closest(valid.map(|token| {
         // Any shorter time may be what is left of the requested lifetime.
         let is_relative = args.end.is_relative();
@@ -279,8 +279,10 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
 
 /// Returns all tokens, each with the name of its identity.
 async fn tokens(client: &Client) -> Result<Vec<(String, AccessToken)>, Failure> {
-    let subjects = client.subjects().await?.into_iter();
-    Ok(subjects.flat_map(|subject| std::iter::repeat(subject.name).zip(subject.tokens)).collect())
+    let identities = client.identities().await?.into_iter();
+    Ok(identities
+        .flat_map(|identity| std::iter::repeat(identity.name).zip(identity.tokens))
+        .collect())
 }
 
 async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {

@@ -69,8 +69,8 @@ fn permissions(caller: &WhoAmIResponse) -> Vec<String> {
         return vec!["none: ask an admin to run 'coffer access grant'".to_owned()];
     }
     let lines = caller.bindings.iter().map(|binding| match display::format_binding(binding) {
-        description if binding.subject == caller.identity => description,
-        description => format!("{description}, via group {}", binding.subject),
+        description if binding.identity == caller.identity => description,
+        description => format!("{description}, via group {}", binding.identity),
     });
     lines.collect()
 }
@@ -97,14 +97,14 @@ fn caller_to_json(caller: &WhoAmIResponse, context: &str) -> Value {
 /// Prints `yes` or `no`, and sets the exit code to match.
 pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let response = client.can_i(args.permission.parts(), args.subject.as_ref()).await?;
+    let response = client.can_i(args.permission.parts(), args.identity.as_ref()).await?;
 
-    let subject = match &args.subject {
-        Some(subject) => subject.to_string(),
+    let identity = match &args.identity {
+        Some(identity) => identity.to_string(),
         None if response.allowed || !args.explain => String::new(),
         None => client.who_am_i().await?.identity,
     };
-    let reason = args.explain.then(|| explanation(&response, args.permission.parts(), &subject));
+    let reason = args.explain.then(|| explanation(&response, args.permission.parts(), &identity));
 
     // Use `out::progress`, which ignores a closed pipe, so that the exit code always reflects the
     // result.
@@ -127,11 +127,11 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
 fn explanation(
     response: &CanIResponse,
     (verb, kind, name): (Verb, Kind, &str),
-    subject: &str,
+    identity: &str,
 ) -> String {
     match (&response.binding, response.allowed) {
         (Some(binding), true) => {
-            return format!("{} is {}.", binding.subject, display::format_binding(binding));
+            return format!("{} is {}.", binding.identity, display::format_binding(binding));
         }
         (None, true) => return "Root on a manager always has full access.".to_owned(),
         (_, false) => {}
@@ -148,10 +148,10 @@ fn explanation(
         (false, Verb::See) => ("any names", "PREFIX-*"),
         (false, Verb::Read | Verb::Use | Verb::Write | Verb::Remove | Verb::Register) => ("*", "*"),
     };
-    let subject = if subject.is_empty() { "IDENTITY" } else { subject };
+    let identity = if identity.is_empty() { "IDENTITY" } else { identity };
     let granters = response.granters.iter().map(String::as_str).chain(["root on a manager"]);
     format!(
-        "This requires one of these roles over {scope}: {}.\nWho can grant it: {}.\n\n    coffer access grant {subject} {smallest_role} '{names}'",
+        "This requires one of these roles over {scope}: {}.\nWho can grant it: {}.\n\n    coffer access grant {identity} {smallest_role} '{names}'",
         response.roles.join(", "),
         granters.collect::<Vec<_>>().join(", ")
     )

@@ -111,7 +111,11 @@ pub(super) async fn revoke(
     if !yes && io::stdin().is_terminal() {
         for serial in serials.iter().filter(|_| !is_unlisted) {
             let cert = client.inspect_cert(serial).await?;
-            out::error_line(format_args!("{serial}: {} ({})", cert.names.join(", "), cert.requester));
+            out::error_line(format_args!(
+                "{serial}: {} ({})",
+                cert.names.join(", "),
+                cert.requester
+            ));
         }
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
@@ -139,8 +143,11 @@ pub(super) async fn revoke_requester(
             &format!("Revoke every certificate of {requester}? This cannot be undone."),
         )?;
     }
-    let request =
-        RevokeCertRequest { reason, requester: requester.to_owned(), ..RevokeCertRequest::default() };
+    let request = RevokeCertRequest {
+        reason,
+        requester: requester.to_owned(),
+        ..RevokeCertRequest::default()
+    };
     Client::connect(host).await?.call(api::certs::REVOKE, request).await?;
     Ok(out::progress(format_args!("Revoked the certificates of {requester}."))?)
 }

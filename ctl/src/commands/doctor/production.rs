@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::access::{Kind, Role, SOCKET_GROUP, Verb};
 use coffer_core::words::{quoted, truncated_list};
-use coffer_proto::v1::{Availability, Node, StatusResponse, Subject, Volume};
+use coffer_proto::v1::{Availability, Identity, Node, StatusResponse, Volume};
 
 use super::{Finding, Grade, cluster};
 use crate::client::Client;
@@ -29,7 +29,7 @@ pub(super) async fn check(host: &Host, ignored: &[String]) -> Result<Vec<Finding
         backups(&status),
         audit_sink(&status),
         manager_tasks(&status, &client.nodes().await?.nodes),
-        socket_group(&client.subjects().await?),
+        socket_group(&client.identities().await?),
         volumes(&client.list_volumes().await?),
     ];
     findings.extend(cluster::to_findings(&status));
@@ -135,9 +135,9 @@ fn manager_tasks(status: &StatusResponse, nodes: &[Node]) -> Finding {
     Finding::bad(check, "a task that does not stop may still be on a manager", &warning.hint)
 }
 
-fn socket_group(subjects: &[Subject]) -> Finding {
+fn socket_group(identities: &[Identity]) -> Finding {
     let check = "socket-group";
-    let group = subjects.iter().filter(|subject| subject.name == SOCKET_GROUP);
+    let group = identities.iter().filter(|identity| identity.name == SOCKET_GROUP);
     let bindings = group
         .flat_map(|group| &group.bindings)
         .filter(|binding| !matches!(Role::parse(&binding.role), Ok(Role::Viewer | Role::Auditor)));

@@ -185,7 +185,7 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
     let root = Wire::of(&nodes[0]);
     let wires = nodes.each_ref().map(|node| dev.wire(node));
     let binding = v1::Binding {
-        subject: "dev".into(),
+        identity: "dev".into(),
         role: "developer".into(),
         names: "shop-*".into(),
         until: 0,

@@ -46,7 +46,7 @@ async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>
         let verb = (*verb).to_owned();
         let kind = kind.to_owned();
         let name = name.clone();
-        let call = v1::CanIRequest { verb, kind, name, subject: String::new() };
+        let call = v1::CanIRequest { verb, kind, name, identity: String::new() };
         let reply = AccessClient::new(channel.clone()).can_i(call).await;
         if reply.map(|reply| reply.get_ref().allowed).or_else(false_if_refused)? {
             list.extend(*granted);

@@ -5,7 +5,7 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use super::identity::{Binding, Identity, Login};
-use super::names::SubjectName;
+use super::names::IdentityName;
 use super::permissions::{Permissions, RequiredPermission};
 use super::policy::Policy;
 use super::policy_change::PolicyChange;
@@ -60,11 +60,11 @@ impl Policy {
         requested: &RequestedGrant,
         now: Timestamp,
         limit: usize,
-    ) -> Vec<SubjectName> {
+    ) -> Vec<IdentityName> {
         let required = RequiredPermission::to_grant(&requested.binding(now));
-        let holders = self.holders(&required, now).map(|holder| holder.subject);
+        let holders = self.holders(&required, now).map(|holder| holder.identity);
         holders
-            .filter(|name| !name.is_built_in() && *name != requested.subject)
+            .filter(|name| !name.is_built_in() && *name != requested.identity)
             .take(limit)
             .collect()
     }
@@ -111,7 +111,7 @@ impl Policy {
         permissions.require_login()?;
         let caller = permissions.identity().map(|identity| &identity.name);
         let (id, decision) = match change {
-            RequestChange::Open(_, requested) if caller != Some(&requested.subject) => {
+            RequestChange::Open(_, requested) if caller != Some(&requested.identity) => {
                 return denied("only an identity can request a role, and only for itself");
             }
             RequestChange::Open(_, requested) if requested.is_within(permissions, now) => {
@@ -127,8 +127,8 @@ impl Policy {
         let mut visible = self.requests_for(permissions, None, now);
         let requested =
             &visible.find(|request| request.id == *id).ok_or_else(|| request_not_found(*id))?.grant;
-        let subject = &requested.subject;
-        let is_requester = caller == Some(&requested.subject);
+        let identity_name = &requested.identity;
+        let is_requester = caller == Some(&requested.identity);
 
         match decision.verdict {
             _ if decision.decided_by.as_ref() != caller => {
@@ -137,14 +137,14 @@ impl Policy {
             // Reject approvers without an identity. The requester may also be root on a manager or
             // a member of a built-in group, so a self-approval could not be detected.
             Verdict::Approved if caller.is_none() => denied(&format!(
-                "root and the built-in groups cannot approve requests, because {subject} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
+                "root and the built-in groups cannot approve requests, because {identity_name} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
                 requested.as_grant()
             )),
             Verdict::Approved if is_requester => {
                 denied("you cannot approve your own request: ask another admin")
             }
             Verdict::Withdrawn if !is_requester => denied(&format!(
-                "only {subject} can withdraw this request. To deny it, run: coffer access deny {id}"
+                "only {identity_name} can withdraw this request. To deny it, run: coffer access deny {id}"
             )),
             Verdict::Approved | Verdict::Denied | Verdict::Withdrawn => Ok(()),
         }
@@ -167,9 +167,10 @@ impl Policy {
         requested: &RequestedGrant,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let RequestedGrant { subject, role, names, duration_secs, reason } = requested;
-        let identity = self.identity(subject.as_str());
-        let requester = identity.ok_or_else(|| AccessRefusal::no_subject(subject))?.id;
+        let RequestedGrant { identity: identity_name, role, names, duration_secs, reason } =
+            requested;
+        let identity = self.identity(identity_name.as_str());
+        let requester = identity.ok_or_else(|| AccessRefusal::unknown_name(identity_name))?.id;
 
         if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(duration_secs) {
             return invalid(format!(
@@ -183,7 +184,7 @@ impl Policy {
         }
         if self.has_binding_at_least_as_long(&requested.binding(now)) {
             return invalid(format!(
-                "{subject} already has the {role} role over '{names}' for at least that long"
+                "{identity_name} already has the {role} role over '{names}' for at least that long"
             ));
         }
 
@@ -258,19 +259,19 @@ impl Policy {
             identity.sessions.iter().map(|session| self.permissions_of_key(&session.key, now));
         let mut all_permissions = socket_permissions
             .chain(session_permissions)
-            .chain([self.permissions_of_subject(&identity.name, now)]);
+            .chain([self.permissions_of_name(&identity.name, now)]);
         all_permissions.any(|permissions| requested.is_within(&permissions, now))
     }
 
     /// Returns the requesting identity, or `None` if the request has expired or the identity was
     /// removed.
     fn requester(&self, request: &AccessRequest, now: Timestamp) -> Option<&Identity> {
-        let identity = self.identity(request.grant.subject.as_str())?;
+        let identity = self.identity(request.grant.identity.as_str())?;
         (identity.id == request.requester && now < request.until).then_some(identity)
     }
 
     fn has_binding_at_least_as_long(&self, binding: &Binding) -> bool {
-        let bindings = self.bindings_of(binding.subject.as_str());
+        let bindings = self.bindings_of(binding.identity.as_str());
         bindings
             .iter()
             .any(|existing| existing.eq_ignoring_expiry(binding) && existing.until >= binding.until)

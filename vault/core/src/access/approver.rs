@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::{Identity, Login, Permissions, Policy, SOCKET_GROUP, SubjectName};
+use super::{Identity, IdentityName, Login, Permissions, Policy, SOCKET_GROUP};
 use crate::id::ObjectId;
 use crate::time::Timestamp;
 
@@ -13,7 +13,7 @@ use crate::time::Timestamp;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Approver {
     /// An identity or a built-in group. A schedule from 0.10 may name any group.
-    pub name: SubjectName,
+    pub name: IdentityName,
     /// The identity's ID, which stands for all of its credentials. Replacing a token thus ends
     /// nothing, and a later identity with the same name inherits nothing. Without an ID, as in a
     /// backup from 0.10, the name decides.
@@ -27,7 +27,7 @@ impl Approver {
             Some((name, id)) => (name, Some(ObjectId::parse(id).ok()?)),
             None => (text, None),
         };
-        Some(Self { name: SubjectName::parse(name).ok()?, id })
+        Some(Self { name: IdentityName::parse(name).ok()?, id })
     }
 
     /// Returns `NAME#ID`, or only the name.
@@ -45,7 +45,7 @@ impl fmt::Display for Approver {
 impl Permissions {
     /// Returns the caller as an approver, or `None` for root.
     pub(crate) fn approver(&self) -> Option<Approver> {
-        let name = SubjectName::parse(self.subjects().next()?).ok()?;
+        let name = IdentityName::parse(self.names().next()?).ok()?;
         Some(Approver { name, id: self.identity().map(|identity| identity.id) })
     }
 }
@@ -53,11 +53,11 @@ impl Permissions {
 impl Identity {
     /// Returns the groups that one of its logins would bring.
     fn login_groups(&self) -> impl Iterator<Item = &str> {
-        let has_login = |group: &&SubjectName| {
+        let has_login = |group: &&IdentityName| {
             let mut issuers = self.logins.iter().filter_map(Login::issuer);
             issuers.any(|issuer| group.issuer() == Some(issuer.as_str()))
         };
-        let from_provider = self.provider_groups.iter().filter(has_login).map(SubjectName::as_str);
+        let from_provider = self.provider_groups.iter().filter(has_login).map(IdentityName::as_str);
 
         let is_local = self.logins.iter().any(|login| matches!(login, Login::User(..)));
         from_provider.chain(is_local.then_some(SOCKET_GROUP))
@@ -78,7 +78,7 @@ impl Policy {
             return Permissions::default();
         }
 
-        let mut permissions = self.permissions_of_subject(name, now);
+        let mut permissions = self.permissions_of_name(name, now);
         if let Some(identity) = identity.filter(|identity| identity.is_active(now)) {
             let bindings = identity.login_groups().filter_map(|name| self.shared_bindings_of(name));
             permissions.bindings.extend(bindings);

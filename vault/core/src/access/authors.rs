@@ -1,12 +1,12 @@
-//! Records who gave each subject its access, so that removing that person can list what remains.
+//! Records who gave each identity its access, so that removing that person can list what remains.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::RequiredPermission;
 use super::{
-    AccessRequest, Binding, CodeDigest, Credential, FOREVER, Identity, Login, Names, Permissions,
-    Policy, PolicyChange, RequestChange, Role, SubjectName, Verdict,
+    AccessRequest, Binding, CodeDigest, Credential, FOREVER, Identity, IdentityName, Login, Names,
+    Permissions, Policy, PolicyChange, RequestChange, Role, Verdict,
 };
 use crate::limits::{AUTHORS_MAX, SPONSORS_MAX};
 use crate::time::Timestamp;
@@ -15,28 +15,28 @@ use crate::time::Timestamp;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Author {
     /// The identity or built-in group.
-    pub name: SubjectName,
+    pub name: IdentityName,
     /// The login or access token that it used.
     pub credential: Option<Credential>,
     /// Whether it was an admin over `*` at the time.
     pub is_cluster_admin: bool,
     /// Those who gave it its own access, directly or through others. Any of them may control it.
-    pub sponsors: Arc<[SubjectName]>,
+    pub sponsors: Arc<[IdentityName]>,
     /// Whether a case has stopped the token or invitation that this author created.
     pub is_frozen: bool,
 }
 
 impl Author {
     /// Returns its name, followed by those of its sponsors.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &SubjectName> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &IdentityName> {
         [&self.name].into_iter().chain(&*self.sponsors)
     }
 }
 
 /// Adds names to a list of authors. At the limit, the oldest after the first gives way.
 pub(crate) fn add_authors<'a>(
-    authors: &mut Vec<SubjectName>,
-    names: impl IntoIterator<Item = &'a SubjectName>,
+    authors: &mut Vec<IdentityName>,
+    names: impl IntoIterator<Item = &'a IdentityName>,
 ) {
     for name in names {
         if !authors.contains(name) {
@@ -48,11 +48,11 @@ pub(crate) fn add_authors<'a>(
     }
 }
 
-/// Access that an admin has given to a subject.
+/// Access that an admin has given to an identity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Delegation {
     Binding(Role, Names),
-    Group(SubjectName),
+    Group(IdentityName),
     Credential(Credential),
     /// The end of a suspension, or a later expiry.
     Reinstatement,
@@ -66,34 +66,34 @@ impl From<&Binding> for Delegation {
 
 impl Policy {
     /// Returns the recorded authors, including some whose delegation has since been removed.
-    pub fn authors(&self) -> impl Iterator<Item = (&SubjectName, &Delegation, &Author)> {
-        self.authors.iter().flat_map(|(subject, authors)| {
-            authors.iter().map(move |(delegation, author)| (subject, delegation, author))
+    pub fn authors(&self) -> impl Iterator<Item = (&IdentityName, &Delegation, &Author)> {
+        self.authors.iter().flat_map(|(identity, authors)| {
+            authors.iter().map(move |(delegation, author)| (identity, delegation, author))
         })
     }
 
-    pub fn put_author(&mut self, subject: SubjectName, delegation: Delegation, author: Author) {
-        Arc::make_mut(self.authors.entry(subject).or_default()).insert(delegation, author);
+    pub fn put_author(&mut self, identity: IdentityName, delegation: Delegation, author: Author) {
+        Arc::make_mut(self.authors.entry(identity).or_default()).insert(delegation, author);
     }
 
     pub(crate) fn authors_of(
         &self,
-        subject: &SubjectName,
+        identity: &IdentityName,
     ) -> impl Iterator<Item = (&Delegation, &Author)> {
-        self.authors.get(subject).into_iter().flat_map(|authors| authors.iter())
+        self.authors.get(identity).into_iter().flat_map(|authors| authors.iter())
     }
 
-    pub fn is_frozen(&self, owner: &SubjectName, credential: Credential) -> bool {
+    pub fn is_frozen(&self, owner: &IdentityName, credential: Credential) -> bool {
         self.author_of(owner, &Delegation::Credential(credential))
             .is_some_and(|author| author.is_frozen)
     }
 
     pub(crate) fn author_of(
         &self,
-        subject: &SubjectName,
+        identity: &IdentityName,
         delegation: &Delegation,
     ) -> Option<&Author> {
-        self.authors.get(subject)?.get(delegation)
+        self.authors.get(identity)?.get(delegation)
     }
 
     /// Returns the authors of a caller's access, with their sponsors. The earliest in each chain
@@ -102,16 +102,16 @@ impl Policy {
         &self,
         permissions: &Permissions,
         needs: &[RequiredPermission],
-    ) -> Arc<[SubjectName]> {
+    ) -> Arc<[IdentityName]> {
         // A lead can give a binding to anyone, and must not become the sponsor of all their work.
         let useful = permissions.bindings().filter(|binding| {
             needs.iter().any(|need| binding.allows(need.verb, need.kind, &need.name))
         });
         let granters =
-            useful.filter_map(|binding| self.author_of(&binding.subject, &binding.into()));
+            useful.filter_map(|binding| self.author_of(&binding.identity, &binding.into()));
         let all = permissions
-            .subjects()
-            .filter_map(|subject| self.authors.get(subject))
+            .names()
+            .filter_map(|name| self.authors.get(name))
             .flat_map(|authors| authors.values());
         let authors = all.filter(|author| author.is_cluster_admin).chain(granters);
         let names = authors.flat_map(|author| author.sponsors.iter().chain([&author.name]));
@@ -122,7 +122,7 @@ impl Policy {
     /// Returns whether a caller would have these permissions without anything that `other` gave it.
     pub(crate) fn is_independent_of(
         &self,
-        other: &SubjectName,
+        other: &IdentityName,
         permissions: &Permissions,
         needs: &[RequiredPermission],
     ) -> bool {
@@ -133,7 +133,7 @@ impl Policy {
 
         let is_involved = |author: &Author| author.names().any(|name| name == other);
         let is_given =
-            |subject, delegation| self.author_of(subject, &delegation).is_some_and(is_involved);
+            |identity, delegation| self.author_of(identity, &delegation).is_some_and(is_involved);
         let has_given_login = self.authors_of(&caller.name).any(|(delegation, author)| {
             matches!(delegation, Delegation::Credential(_) | Delegation::Reinstatement)
                 && is_involved(author)
@@ -142,8 +142,8 @@ impl Policy {
         });
 
         let independent = permissions.bindings().filter(|binding| {
-            !is_given(&binding.subject, Delegation::from(*binding))
-                && !is_given(&caller.name, Delegation::Group(binding.subject.clone()))
+            !is_given(&binding.identity, Delegation::from(*binding))
+                && !is_given(&caller.name, Delegation::Group(binding.identity.clone()))
         });
         let independent: Vec<_> = independent.collect();
 
@@ -153,16 +153,16 @@ impl Policy {
             })
     }
 
-    /// Returns when a delegation expires, or `None` if the subject no longer has it.
+    /// Returns when a delegation expires, or `None` if the identity no longer has it.
     pub(crate) fn delegation_expiry(
         &self,
-        subject: &SubjectName,
+        identity_name: &IdentityName,
         delegation: &Delegation,
     ) -> Option<Timestamp> {
-        let identity = self.identity(subject.as_str());
+        let identity = self.identity(identity_name.as_str());
         match delegation {
             Delegation::Binding(role, names) => self
-                .bindings_of(subject.as_str())
+                .bindings_of(identity_name.as_str())
                 .iter()
                 .find(|binding| binding.role == *role && binding.names == *names)
                 .map(|binding| binding.until),
@@ -223,8 +223,8 @@ impl Policy {
             {
                 // An approval changes nothing if the requester already had a longer binding.
                 if let Some(AccessRequest { grant, .. }) = before.requests.get(id)
-                    && self.bindings_of(grant.subject.as_str())
-                        != before.bindings_of(grant.subject.as_str())
+                    && self.bindings_of(grant.identity.as_str())
+                        != before.bindings_of(grant.identity.as_str())
                 {
                     self.record_grant(before, &grant.binding(Timestamp::default()), author);
                 }
@@ -260,7 +260,7 @@ impl Policy {
     }
 
     fn record_grant(&mut self, before: &Self, binding: &Binding, author: Option<&Author>) {
-        self.set_author(&binding.subject, binding.into(), author);
+        self.set_author(&binding.identity, binding.into(), author);
         self.update_teams(before, &binding.names, author);
     }
 
@@ -279,20 +279,20 @@ impl Policy {
         }
     }
 
-    /// Replaces a delegation's author, and forgets those of the subject's removed delegations.
+    /// Replaces a delegation's author, and forgets those of the identity's removed delegations.
     pub(crate) fn set_author(
         &mut self,
-        subject: &SubjectName,
+        identity: &IdentityName,
         delegation: Delegation,
         author: Option<&Author>,
     ) {
-        let mut authors = Arc::unwrap_or_clone(self.authors.remove(subject).unwrap_or_default());
+        let mut authors = Arc::unwrap_or_clone(self.authors.remove(identity).unwrap_or_default());
         authors.retain(|other, _| {
-            *other != delegation && self.delegation_expiry(subject, other).is_some()
+            *other != delegation && self.delegation_expiry(identity, other).is_some()
         });
         authors.extend(author.map(|author| (delegation, author.clone())));
         if !authors.is_empty() {
-            self.authors.insert(subject.clone(), Arc::new(authors));
+            self.authors.insert(identity.clone(), Arc::new(authors));
         }
     }
 }

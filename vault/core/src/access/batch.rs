@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::identity::{FOREVER, Identity};
-use super::names::SubjectName;
+use super::names::IdentityName;
 use super::permissions::RequiredPermission;
 use super::policy::Policy;
 use super::policy_change::{Batch, IdentityChange, PolicyChange};
@@ -93,9 +93,8 @@ impl Policy {
             );
         }
 
-        let is_new = |policy: &Self, name: &SubjectName| {
-            !policy.has_subject(name) && name.issuer().is_none()
-        };
+        let is_new =
+            |policy: &Self, name: &IdentityName| !policy.has_name(name) && name.issuer().is_none();
         if let PolicyChange::Identity(change) = step
             && is_new(self, &change.name)
         {

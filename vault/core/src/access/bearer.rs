@@ -119,7 +119,7 @@ impl Session {
 impl Permissions {
     /// Returns the names that represent these permissions in Vault's lists of policies.
     pub fn policies(&self) -> Vec<String> {
-        let identity = self.subjects().next().or_else(|| self.is_root().then_some("root"));
+        let identity = self.names().next().or_else(|| self.is_root().then_some("root"));
         [DEFAULT_POLICY].into_iter().chain(identity).map(str::to_owned).collect()
     }
 

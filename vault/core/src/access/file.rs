@@ -13,12 +13,12 @@ use coffer_pki::ssh::Fingerprint;
 use super::identity::{Binding, FOREVER, Identity, Login};
 use super::issuer::Issuer;
 use super::jwt_login::JwtLogin;
-use super::names::{IssuerName, Names, SubjectName};
+use super::names::{IdentityName, IssuerName, Names};
 use super::permissions::RequiredPermission;
 use super::policy::Policy;
 use super::role::{Kind, Role, Verb};
 use crate::id::ObjectId;
-use crate::limits::{ISSUERS_MAX, POLICY_FILE_BYTES_MAX, SUBJECT_BINDINGS_MAX};
+use crate::limits::{IDENTITY_BINDINGS_MAX, ISSUERS_MAX, POLICY_FILE_BYTES_MAX};
 use crate::time::Timestamp;
 use crate::words;
 
@@ -28,11 +28,11 @@ use crate::words;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fact {
     Issuer(IssuerFact),
-    Identity(SubjectName),
-    Group(SubjectName),
-    Member { group: SubjectName, member: SubjectName },
-    Login(SubjectName, Login),
-    Grant(SubjectName, Role, Names),
+    Identity(IdentityName),
+    Group(IdentityName),
+    Member { group: IdentityName, member: IdentityName },
+    Login(IdentityName, Login),
+    Grant(IdentityName, Role, Names),
 }
 
 /// An issuer with all of its settings. These facts are ordered by name first.
@@ -70,7 +70,7 @@ pub(crate) struct Declaration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserLine {
     pub(crate) line: usize,
-    pub(crate) name: SubjectName,
+    pub(crate) name: IdentityName,
     pub(crate) host: String,
     pub(crate) uid: u32,
 }
@@ -80,7 +80,7 @@ pub(crate) struct UserLine {
 struct Claim {
     line: usize,
     can: bool,
-    subject: SubjectName,
+    identity: IdentityName,
     verb: Verb,
     kind: Kind,
     names: Names,
@@ -142,14 +142,14 @@ impl PolicyFile {
                 .try_for_each(|names| self.add_to_scope(stringify_error(Names::parse(names))?)),
             ["issuer", ..] => self.declare_issuer(stringify_error(Issuer::parse(text))?, permanent),
             ["identity", name, expiry @ ..] => self.declare(
-                Fact::Identity(parse_subject(name)?),
+                Fact::Identity(parse_identity(name)?),
                 Declaration { line, until: parse_expiry(expiry)? },
             ),
             ["group", group, members @ ..] => {
-                let group = parse_subject(group)?;
+                let group = parse_identity(group)?;
                 for member in members {
                     self.declare(
-                        Fact::Member { group: group.clone(), member: parse_subject(member)? },
+                        Fact::Member { group: group.clone(), member: parse_identity(member)? },
                         permanent,
                     )?;
                 }
@@ -159,14 +159,14 @@ impl PolicyFile {
                 let role = stringify_error(Role::parse(role))?;
                 let names = stringify_error(Names::parse(names))?;
                 self.declare(
-                    Fact::Grant(parse_subject(name)?, role, names),
+                    Fact::Grant(parse_identity(name)?, role, names),
                     Declaration { line, until: parse_expiry(expiry)? },
                 )
             }
             ["login", name, "ssh", key] => {
                 let key = Fingerprint::parse(key)
                     .ok_or("expected SHA256:..., as printed by 'ssh-keygen -lf KEY.pub'")?;
-                self.declare(Fact::Login(parse_subject(name)?, Login::SshKey(key)), permanent)
+                self.declare(Fact::Login(parse_identity(name)?, Login::SshKey(key)), permanent)
             }
             ["login", name, "jwt", issuer, claims @ ..] => {
                 let login = JwtLogin::parse_claims(
@@ -174,7 +174,7 @@ impl PolicyFile {
                     claims.iter().copied(),
                 );
                 self.declare(
-                    Fact::Login(parse_subject(name)?, Login::Jwt(stringify_error(login)?)),
+                    Fact::Login(parse_identity(name)?, Login::Jwt(stringify_error(login)?)),
                     permanent,
                 )
             }
@@ -183,7 +183,7 @@ impl PolicyFile {
                     user.rsplit_once(':').and_then(|(host, uid)| Some((host, uid.parse().ok()?)));
                 let (host, uid) =
                     user.ok_or("expected a manager and a user ID, as in host-1:1000")?;
-                let name = parse_subject(name)?;
+                let name = parse_identity(name)?;
                 let host = host.to_owned();
                 self.users.push(UserLine { line, name, host, uid });
                 Ok(())
@@ -195,8 +195,8 @@ impl PolicyFile {
                     return Err(format!("{kind} has no verb {verb}: see 'coffer access roles'"));
                 }
                 let can = *word == "can";
-                let subject = parse_subject(name)?;
-                self.claims.push(Claim { line, can, subject, verb, kind, names });
+                let identity = parse_identity(name)?;
+                self.claims.push(Claim { line, can, identity, verb, kind, names });
                 Ok(())
             }
             [first, ..] => Err(format!("expected {}", syntax_of(first))),
@@ -205,9 +205,9 @@ impl PolicyFile {
 
     fn add_to_scope(&mut self, names: Names) -> Result<(), String> {
         self.scope.push(names);
-        let is_full = self.scope.len() > SUBJECT_BINDINGS_MAX;
+        let is_full = self.scope.len() > IDENTITY_BINDINGS_MAX;
         if is_full {
-            Err(format!("a scope can have at most {SUBJECT_BINDINGS_MAX} names"))
+            Err(format!("a scope can have at most {IDENTITY_BINDINGS_MAX} names"))
         } else {
             Ok(())
         }
@@ -257,7 +257,7 @@ impl PolicyFile {
             Fact::Grant(_, _, names) if !self.is_in_scope(names) => {
                 Some(format!("'{names}' is outside the scope of this file"))
             }
-            Fact::Grant(name, ..) => self.undeclared_subject_error(name),
+            Fact::Grant(name, ..) => self.undeclared_name_error(name),
             _ if !self.scope.is_empty() => Some(
                 "a file with a scope can contain only grants: put issuers, identities, groups and logins in a file without a scope".to_owned(),
             ),
@@ -271,11 +271,11 @@ impl PolicyFile {
         }
     }
 
-    /// Returns an error message if a subject is not declared in the file. Without this check, a
+    /// Returns an error message if a name is not declared in the file. Without this check, a
     /// misspelled name would have no permissions and would pass every `cannot` test.
-    fn undeclared_subject_error(&self, name: &SubjectName) -> Option<String> {
+    fn undeclared_name_error(&self, name: &IdentityName) -> Option<String> {
         let is_declared =
-            |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
+            |fact: fn(IdentityName) -> Fact| self.facts.contains_key(&fact(name.clone()));
         let is_known = !self.scope.is_empty()
             || name.has_implicit_members()
             || is_declared(Fact::Identity)
@@ -307,7 +307,7 @@ impl PolicyFile {
             let outside =
                 is_outside.then(|| format!("'{}' is outside the scope of this file", claim.names));
             let text = self
-                .undeclared_subject_error(&claim.subject)
+                .undeclared_name_error(&claim.identity)
                 .or(outside)
                 .or_else(|| claim.failure(&policy, now))?;
             Some(LineError { line: claim.line, text })
@@ -330,8 +330,13 @@ impl PolicyFile {
                     identity.groups.insert(group);
                     policy.put_identity(identity);
                 }
-                Fact::Grant(subject, role, names) => {
-                    policy.put_binding(Binding { subject, role, names, until: *until });
+                Fact::Grant(identity_name, role, names) => {
+                    policy.put_binding(Binding {
+                        identity: identity_name,
+                        role,
+                        names,
+                        until: *until,
+                    });
                 }
                 Fact::Issuer(_) | Fact::Group(_) | Fact::Login(..) => {}
             }
@@ -341,16 +346,16 @@ impl PolicyFile {
 }
 
 impl Claim {
-    /// Returns an error message if the test fails. A `can` test passes if the subject has the permission
+    /// Returns an error message if the test fails. A `can` test passes if the identity has the permission
     /// on every matching name, and a `cannot` test passes if it has the permission on none of them.
     fn failure(&self, policy: &Policy, now: Timestamp) -> Option<String> {
-        let Self { can, subject, verb, kind, names, .. } = self;
-        let permissions = policy.permissions_of_subject(subject, now);
+        let Self { can, identity, verb, kind, names, .. } = self;
+        let permissions = policy.permissions_of_name(identity, now);
         let permission_over = |names: &Names| RequiredPermission::new(*verb, *kind, names.as_str());
         if *can {
             let is_missing = permissions.binding_for(&permission_over(names)).is_none();
             return is_missing.then(|| {
-                format!("{subject} cannot {}: no grant allows it", permission_over(names))
+                format!("{identity} cannot {}: no grant allows it", permission_over(names))
             });
         }
         let narrower = permissions
@@ -359,7 +364,7 @@ impl Claim {
             .filter(|bound| names.covers(bound.as_str()));
         [names].into_iter().chain(narrower).map(permission_over).find_map(|permission| {
             Some(format!(
-                "{subject} can {permission}: allowed by 'grant {}'",
+                "{identity} can {permission}: allowed by 'grant {}'",
                 permissions.binding_for(&permission)?
             ))
         })
@@ -370,8 +375,8 @@ fn stringify_error<T>(parsed: Result<T, impl Display>) -> Result<T, String> {
     parsed.map_err(|error| error.to_string())
 }
 
-fn parse_subject(text: &str) -> Result<SubjectName, String> {
-    stringify_error(SubjectName::parse(text))
+fn parse_identity(text: &str) -> Result<IdentityName, String> {
+    stringify_error(IdentityName::parse(text))
 }
 
 fn parse_expiry(words: &[&str]) -> Result<Timestamp, String> {
@@ -399,11 +404,11 @@ fn syntax_of(first: &str) -> &'static str {
         "scope" => "'scope NAMES'",
         "identity" => "'identity NAME [until TIME]'",
         "group" => "'group NAME [MEMBER...]'",
-        "grant" => "'grant SUBJECT ROLE NAMES [until TIME]'",
+        "grant" => "'grant IDENTITY ROLE NAMES [until TIME]'",
         "login" => {
             "'login NAME ssh SHA256:...', 'login NAME user HOST:UID' or 'login NAME jwt ISSUER CLAIM=VALUE...'. Tokens are secrets, and do not belong in the file"
         }
-        "can" | "cannot" => "'can SUBJECT VERB KIND[/NAMES]', or the same with 'cannot'",
+        "can" | "cannot" => "'can IDENTITY VERB KIND[/NAMES]', or the same with 'cannot'",
         _ => {
             "a line that begins with issuer, identity, group, login, grant, scope, can, cannot or '#'"
         }

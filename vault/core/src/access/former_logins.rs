@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    AccessRefusal, Credential, Identity, Login, Policy, RefusalKind, SubjectName, add_authors,
+    AccessRefusal, Credential, Identity, IdentityName, Login, Policy, RefusalKind, add_authors,
 };
 use crate::limits::FORMER_LOGINS_MAX;
 use crate::words::quoted;
@@ -15,7 +15,7 @@ use crate::words::quoted;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FormerLogin {
     /// Those identities, oldest first.
-    pub owners: Vec<SubjectName>,
+    pub owners: Vec<IdentityName>,
     /// The log index of its last removal.
     pub index: u64,
     /// Whether one of them is suspended. The login can then belong to no new identity.
@@ -38,7 +38,7 @@ impl Policy {
             return;
         }
 
-        for name in self.changed_subjects(before) {
+        for name in self.changed_names(before) {
             if let Some(old) = before.identity(name.as_str()) {
                 self.record_lost_logins(&name, old);
             }
@@ -46,7 +46,7 @@ impl Policy {
         self.forget_oldest_logins();
     }
 
-    fn record_lost_logins(&mut self, name: &SubjectName, old: &Identity) {
+    fn record_lost_logins(&mut self, name: &IdentityName, old: &Identity) {
         let new = self.identity(name.as_str()).cloned();
 
         for login in &old.logins {
@@ -78,7 +78,7 @@ impl Policy {
     }
 
     /// Blocks or unblocks the logins that an identity used to have. Returns whether it had any.
-    pub(super) fn block_former_logins(&mut self, name: &SubjectName, is_blocked: bool) -> bool {
+    pub(super) fn block_former_logins(&mut self, name: &IdentityName, is_blocked: bool) -> bool {
         let owned = self.former_logins.iter().filter(|(_, former)| former.owners.contains(name));
         let owned: Vec<_> = owned.map(|(login, _)| login.clone()).collect();
 
@@ -89,7 +89,7 @@ impl Policy {
     }
 
     /// Returns the logins that an identity used to have, and that anyone could still take up.
-    pub(crate) fn unblocked_logins(&self, name: &SubjectName) -> impl Iterator<Item = &Login> {
+    pub(crate) fn unblocked_logins(&self, name: &IdentityName) -> impl Iterator<Item = &Login> {
         let logins = self.former_logins.iter().filter(move |(login, former)| {
             !former.is_blocked && former.owners.contains(name) && self.owner_name(login).is_none()
         });
@@ -108,7 +108,7 @@ impl Policy {
     }
 
     /// Returns a name, and those of all other identities that the same party has logged in as.
-    pub fn aliases(&self, name: &SubjectName) -> BTreeSet<SubjectName> {
+    pub fn aliases(&self, name: &IdentityName) -> BTreeSet<IdentityName> {
         let mut names = BTreeSet::from([name.clone()]);
         loop {
             let count = names.len();
@@ -125,7 +125,7 @@ impl Policy {
         }
     }
 
-    fn owner_name(&self, login: &Login) -> Option<&SubjectName> {
+    fn owner_name(&self, login: &Login) -> Option<&IdentityName> {
         self.owner(&Credential::Login(login.clone())).map(|identity| &identity.name)
     }
 }

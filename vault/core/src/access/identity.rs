@@ -8,7 +8,7 @@ use coffer_pki::ssh::Fingerprint;
 
 use super::bearer::Lease;
 use super::jwt_login::JwtLogin;
-use super::names::{IssuerName, Names, SubjectName};
+use super::names::{IdentityName, IssuerName, Names};
 use super::role::Role;
 use super::token::{Token, TokenDigest};
 use crate::id::{NodeId, ObjectId};
@@ -17,10 +17,10 @@ use crate::time::Timestamp;
 /// The expiry time used for bindings and identities that never expire.
 pub const FOREVER: Timestamp = Timestamp::from_nanos(u64::MAX);
 
-/// A grant of a role to a subject over a set of names, with an expiry time.
+/// A grant of a role to an identity or a group over a set of names, with an expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
-    pub subject: SubjectName,
+    pub identity: IdentityName,
     pub role: Role,
     pub names: Names,
     pub until: Timestamp,
@@ -29,14 +29,14 @@ pub struct Binding {
 impl Binding {
     /// Returns whether the bindings are equal, ignoring their expiry.
     pub fn eq_ignoring_expiry(&self, other: &Self) -> bool {
-        (&self.subject, self.role, &self.names) == (&other.subject, other.role, &other.names)
+        (&self.identity, self.role, &self.names) == (&other.identity, other.role, &other.names)
     }
 
     /// Formats the binding as the arguments of `coffer access grant`. Every audit record needs
     /// this, so it is built in one allocation.
     pub(crate) fn text(&self) -> String {
         let text =
-            [self.subject.as_str(), self.role.as_str(), &self.names.to_quoted_word()].join(" ");
+            [self.identity.as_str(), self.role.as_str(), &self.names.to_quoted_word()].join(" ");
         if self.until == FOREVER {
             text
         } else {
@@ -56,10 +56,10 @@ impl fmt::Display for Binding {
 pub struct Identity {
     /// A unique ID. Unlike the name, it is never reused.
     pub id: ObjectId,
-    pub name: SubjectName,
-    pub groups: BTreeSet<SubjectName>,
+    pub name: IdentityName,
+    pub groups: BTreeSet<IdentityName>,
     /// The groups that each OIDC provider reported at its latest login. No session has others.
-    pub provider_groups: BTreeSet<SubjectName>,
+    pub provider_groups: BTreeSet<IdentityName>,
     pub logins: BTreeSet<Login>,
     pub tokens: Vec<Token>,
     /// A person's sessions, some of which may have expired.
@@ -71,7 +71,7 @@ pub struct Identity {
 
 impl Identity {
     /// Creates an identity with no logins.
-    pub fn new(id: ObjectId, name: SubjectName) -> Self {
+    pub fn new(id: ObjectId, name: IdentityName) -> Self {
         Self {
             id,
             name,
@@ -92,7 +92,7 @@ impl Identity {
     }
 
     /// Replaces its groups at a provider. Its earlier sessions lose those that it has left.
-    pub(super) fn set_provider_groups(&mut self, issuer: &IssuerName, groups: &[SubjectName]) {
+    pub(super) fn set_provider_groups(&mut self, issuer: &IssuerName, groups: &[IdentityName]) {
         #[cfg(any(test, feature = "planted"))]
         let groups = &if crate::planted::on(crate::planted::Bug::LeftGroupRemembered) {
             self.provider_groups.iter().chain(groups).cloned().collect()
@@ -154,7 +154,7 @@ pub struct Session {
     pub origin: SessionOrigin,
     pub until: Timestamp,
     /// The groups that the OIDC provider reported at login.
-    pub groups: Vec<SubjectName>,
+    pub groups: Vec<IdentityName>,
     /// The lease, which every session has except a person's login.
     pub lease: Option<Lease>,
     /// Whether a person logged in with the device flow, which can be phished.

@@ -116,35 +116,35 @@ impl Names {
 /// an OIDC provider's group is `ISSUER:GROUP` and keeps the provider's spelling of `GROUP`. In that
 /// part, anything that is not safe in one word of a command or a policy file is written as `%XX`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SubjectName(Arc<str>);
+pub struct IdentityName(Arc<str>);
 
 /// An error for an invalid identity or group name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "an identity or group name must consist of at most {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', must begin and end with a letter or digit, and cannot be 'root'; write an OIDC provider's group as ISSUER:GROUP, with a '*' in its name as %2A"
 )]
-pub struct SubjectNameError;
+pub struct IdentityNameError;
 
 /// The built-in group of users who have access to a manager's socket.
 pub const SOCKET_GROUP: &str = "local:coffer";
 /// The built-in group of clients with a certificate signed by `--tls-ca`.
 pub const TLS_CA_GROUP: &str = "tls-ca";
 
-impl SubjectName {
+impl IdentityName {
     /// Parses an identity or group name.
-    pub fn parse(text: &str) -> Result<Self, SubjectNameError> {
+    pub fn parse(text: &str) -> Result<Self, IdentityNameError> {
         let name = text.to_ascii_lowercase();
         if let Some((issuer, group)) = text.split_once(':').filter(|_| name != SOCKET_GROUP) {
-            let issuer = IssuerName::parse(issuer).map_err(|_| SubjectNameError)?;
+            let issuer = IssuerName::parse(issuer).map_err(|_| IdentityNameError)?;
             let decoded = percent_decoded(group);
             // Whoever writes a `*` probably expects it to match other groups.
             return Self::for_provider_group(&issuer, decoded.as_deref().unwrap_or(group))
                 .filter(|_| !group.contains('*'))
-                .ok_or(SubjectNameError);
+                .ok_or(IdentityNameError);
         }
         let is_valid =
             name == SOCKET_GROUP || name != "root" && SecretName::parse_plain(&name).is_ok();
-        if is_valid { Ok(Self(name.into())) } else { Err(SubjectNameError) }
+        if is_valid { Ok(Self(name.into())) } else { Err(IdentityNameError) }
     }
 
     /// Returns the name of a group exactly as its provider reports it.
@@ -230,7 +230,7 @@ impl fmt::Display for IssuerName {
     }
 }
 
-impl std::borrow::Borrow<str> for SubjectName {
+impl std::borrow::Borrow<str> for IdentityName {
     fn borrow(&self) -> &str {
         &self.0
     }
@@ -242,7 +242,7 @@ impl fmt::Display for Names {
     }
 }
 
-impl fmt::Display for SubjectName {
+impl fmt::Display for IdentityName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -282,25 +282,25 @@ mod tests {
             ["a-b/c", "a-c", "a-b/*", "a-*", "b"].map(|text| Names::parse(text).unwrap());
         let widest = Names::widest(patterns.into_iter());
         assert!(widest.iter().map(Names::as_str).eq(["a-*", "b", "a-b/*"]));
-        assert!(SubjectName::parse("a/b").is_err() && IssuerName::parse("a/b").is_err());
+        assert!(IdentityName::parse("a/b").is_err() && IssuerName::parse("a/b").is_err());
     }
 
     #[test]
-    fn subject_names_fold_case_and_reject_root_and_patterns() {
-        assert_eq!(SubjectName::parse("Alice"), SubjectName::parse("alice"));
-        assert!(SubjectName::parse("TLS-CA").unwrap().is_built_in());
+    fn identity_names_fold_case_and_reject_root_and_patterns() {
+        assert_eq!(IdentityName::parse("Alice"), IdentityName::parse("alice"));
+        assert!(IdentityName::parse("TLS-CA").unwrap().is_built_in());
         for invalid in ["root", "ROOT", "*", "a-*", "local:other", "root@host", "\u{212a}im", ""] {
-            assert_eq!(SubjectName::parse(invalid), Err(SubjectNameError), "{invalid:?}");
+            assert_eq!(IdentityName::parse(invalid), Err(IdentityNameError), "{invalid:?}");
         }
     }
 
     #[test]
     fn provider_group_keeps_its_case() {
-        let group = SubjectName::parse("Corp:/Shop/Ops:1").unwrap();
+        let group = IdentityName::parse("Corp:/Shop/Ops:1").unwrap();
         assert_eq!((group.as_str(), group.issuer()), ("corp:/Shop/Ops:1", Some("corp")));
-        assert_eq!(SubjectName::parse(SOCKET_GROUP).unwrap().issuer(), None);
+        assert_eq!(IdentityName::parse(SOCKET_GROUP).unwrap().issuer(), None);
         for invalid in ["corp:", ":ops", "corp:*", "corp:ops-*"] {
-            assert_eq!(SubjectName::parse(invalid), Err(SubjectNameError), "{invalid:?}");
+            assert_eq!(IdentityName::parse(invalid), Err(IdentityNameError), "{invalid:?}");
         }
     }
 
@@ -313,11 +313,11 @@ mod tests {
             ("D\u{e9}veloppeurs", "corp:D\u{e9}veloppeurs"),
             ("*'\n\u{202e}\u{3164}", "corp:%2A%27%0A%E2%80%AE%E3%85%A4"),
         ] {
-            let group = SubjectName::for_provider_group(&corp, reported).unwrap();
+            let group = IdentityName::for_provider_group(&corp, reported).unwrap();
             assert_eq!(group.as_str(), expected);
-            assert_eq!(SubjectName::parse(expected), Ok(group));
+            assert_eq!(IdentityName::parse(expected), Ok(group));
         }
-        assert_eq!(SubjectName::parse("corp:100% b").unwrap().as_str(), "corp:100%25%20b");
+        assert_eq!(IdentityName::parse("corp:100% b").unwrap().as_str(), "corp:100%25%20b");
     }
 
     /// Checks all strings of up to five characters from a small alphabet.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use coffer_pki::public::KeyDigest;
 
 use super::identity::{Binding, FOREVER, Identity, Login, Session, SessionOrigin};
-use super::names::{Names, SOCKET_GROUP, SubjectName, TLS_CA_GROUP};
+use super::names::{IdentityName, Names, SOCKET_GROUP, TLS_CA_GROUP};
 use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::role::{Kind, Role, Verb};
@@ -147,9 +147,9 @@ impl Policy {
         self.with_bindings(Permissions { identity, session, ..Permissions::at(now) })
     }
 
-    /// Returns a subject's permissions. For an identity, these are the permissions that it has with any login
+    /// Returns the permissions of an identity or a group. An identity has these with any login
     /// method. For a group, they are the permissions that it gives its members.
-    pub fn permissions_of_subject(&self, name: &SubjectName, now: Timestamp) -> Permissions {
+    pub fn permissions_of_name(&self, name: &IdentityName, now: Timestamp) -> Permissions {
         let Some(identity) = self.identity(name.as_str()) else {
             return Permissions {
                 bindings: Vec::from_iter(self.shared_bindings_of(name.as_str())),
@@ -167,7 +167,7 @@ impl Policy {
             return permissions;
         }
         let bindings =
-            permissions.subjects().filter_map(|name| self.shared_bindings_of(name)).collect();
+            permissions.names().filter_map(|name| self.shared_bindings_of(name)).collect();
         Permissions { bindings, ..permissions }
     }
 }
@@ -199,13 +199,13 @@ impl Permissions {
     }
 
     /// Returns the caller's own name, followed by the names of its groups.
-    pub fn subjects(&self) -> impl Iterator<Item = &str> {
+    pub fn names(&self) -> impl Iterator<Item = &str> {
         let names = self
             .identity
             .iter()
             .flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
         let from_provider = self.session.iter().flat_map(|session| &session.groups);
-        names.chain(from_provider).map(SubjectName::as_str).chain(self.built_in)
+        names.chain(from_provider).map(IdentityName::as_str).chain(self.built_in)
     }
 
     /// Returns the unexpired bindings.

@@ -13,7 +13,7 @@ use imbl::{OrdMap, OrdSet};
 use super::identity::{Binding, CodeDigest, FOREVER, Identity, Login, Session};
 use super::issuer::Issuer;
 use super::jwt_login::JwtLogin;
-use super::names::{IssuerName, Names, SubjectName};
+use super::names::{IdentityName, IssuerName, Names};
 use super::program_sessions::ProgramSessions;
 use super::refusal::AccessRefusal;
 use super::request::AccessRequest;
@@ -48,11 +48,11 @@ impl fmt::Display for Credential {
 /// cloning is cheap.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    identities: OrdMap<SubjectName, Arc<Identity>>,
+    identities: OrdMap<IdentityName, Arc<Identity>>,
     /// The user-created groups. The built-in groups are not stored.
-    groups: OrdSet<SubjectName>,
-    /// The bindings of each subject. Invariant: no list is empty, and each subject exists.
-    bindings: OrdMap<SubjectName, Arc<[Binding]>>,
+    groups: OrdSet<IdentityName>,
+    /// The bindings of each identity and group. Invariant: no list is empty, and each name exists.
+    bindings: OrdMap<IdentityName, Arc<[Binding]>>,
     /// Maps each credential to its owner. Invariant: contains exactly the credentials in
     /// `identities`.
     credentials: OrdMap<Credential, Arc<Identity>>,
@@ -68,8 +68,8 @@ pub struct Policy {
     pub(super) programs: ProgramSessions,
     /// Whether the cluster is on hold, so that what has expired is dropped only at a limit.
     pub(crate) is_on_hold: bool,
-    /// The authors of each subject's bindings, groups and credentials. Root is not recorded.
-    pub(super) authors: OrdMap<SubjectName, Arc<BTreeMap<Delegation, Author>>>,
+    /// The authors of each identity's bindings, groups and credentials. Root is not recorded.
+    pub(super) authors: OrdMap<IdentityName, Arc<BTreeMap<Delegation, Author>>>,
     pub(super) pinned_teams: OrdSet<Names>,
     pub(super) former_logins: OrdMap<Login, FormerLogin>,
 }
@@ -78,18 +78,18 @@ pub struct Policy {
 /// start with no permissions.
 impl Default for Policy {
     fn default() -> Self {
-        let subject =
-            SubjectName::parse(super::SOCKET_GROUP).expect("the built-in group name is valid");
+        let identity =
+            IdentityName::parse(super::SOCKET_GROUP).expect("the built-in group name is valid");
         let role = Role::Viewer;
 
         let mut policy = Self::empty();
-        policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
+        policy.put_binding(Binding { identity, role, names: Names::all(), until: FOREVER });
         policy
     }
 }
 
 impl Policy {
-    /// Creates a policy with no subjects or bindings.
+    /// Creates a policy with no identities or bindings.
     pub fn empty() -> Self {
         Self {
             identities: OrdMap::new(),
@@ -149,7 +149,7 @@ impl Policy {
     }
 
     /// Adds a program session.
-    pub fn put_program_session(&mut self, identity: SubjectName, session: Session) {
+    pub fn put_program_session(&mut self, identity: IdentityName, session: Session) {
         self.programs.insert(identity, session);
     }
 
@@ -160,7 +160,7 @@ impl Policy {
         issuer: &'a IssuerName,
         name: &str,
         value: &str,
-    ) -> impl Iterator<Item = (&'a JwtLogin, &'a SubjectName)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a JwtLogin, &'a IdentityName)> + use<'a> {
         let lower_bound = Credential::Login(Login::Jwt(JwtLogin::lower_bound(issuer, name, value)));
         self.credentials.range(lower_bound..).map_while(move |(credential, identity)| {
             let Credential::Login(Login::Jwt(login)) = credential else { return None };
@@ -185,7 +185,7 @@ impl Policy {
 
     /// Returns the OIDC provider groups that have bindings, ordered by name. Their members are not
     /// stored in the policy.
-    pub fn provider_groups(&self) -> impl Iterator<Item = &SubjectName> {
+    pub fn provider_groups(&self) -> impl Iterator<Item = &IdentityName> {
         self.bindings.keys().filter(|name| name.issuer().is_some())
     }
 
@@ -195,61 +195,64 @@ impl Policy {
     }
 
     /// Returns the user-created groups, ordered by name.
-    pub fn groups(&self) -> impl ExactSizeIterator<Item = &SubjectName> {
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = &IdentityName> {
         self.groups.iter()
     }
 
     /// Returns whether a user-created group has this name.
-    pub fn has_group(&self, name: &SubjectName) -> bool {
+    pub fn has_group(&self, name: &IdentityName) -> bool {
         self.groups.contains(name)
     }
 
     /// Returns whether an identity or a group has this name.
-    pub fn has_subject(&self, name: &SubjectName) -> bool {
+    pub fn has_name(&self, name: &IdentityName) -> bool {
         if let Some(issuer) = name.issuer() {
             return IssuerName::parse(issuer).is_ok_and(|issuer| self.is_for_people(&issuer));
         }
         name.is_built_in() || self.has_group(name) || self.identities.contains_key(name)
     }
 
-    /// Returns `name` if the subject exists, and an error otherwise.
-    pub fn require_subject<'a>(
+    /// Returns `name` if an identity or a group has it, and an error otherwise.
+    pub fn require_name<'a>(
         &self,
-        name: &'a SubjectName,
-    ) -> Result<&'a SubjectName, AccessRefusal> {
-        if self.has_subject(name) { Ok(name) } else { Err(AccessRefusal::no_subject(name)) }
+        name: &'a IdentityName,
+    ) -> Result<&'a IdentityName, AccessRefusal> {
+        if self.has_name(name) { Ok(name) } else { Err(AccessRefusal::unknown_name(name)) }
     }
 
     /// Returns the identity and group names that sort after `after`, in order.
-    pub fn subjects_after(&self, after: &str) -> Vec<SubjectName> {
+    pub fn names_after(&self, after: &str) -> Vec<IdentityName> {
         let range = (Excluded(after), Unbounded);
         let identities = self.identities.range::<_, str>(range).map(|(name, _)| name);
         let mut names: Vec<_> =
             identities.chain(self.groups.range::<_, str>(range)).cloned().collect();
-        names.extend(SubjectName::built_in().into_iter().filter(|name| name.as_str() > after));
+        names.extend(IdentityName::built_in().into_iter().filter(|name| name.as_str() > after));
         names.extend(self.provider_groups().filter(|name| name.as_str() > after).cloned());
         names.sort();
         names
     }
 
-    /// Returns the identities that this subject's bindings apply to.
-    pub fn members<'a>(&'a self, name: &'a SubjectName) -> impl Iterator<Item = &'a Arc<Identity>> {
+    /// Returns the identities that this name's bindings apply to.
+    pub fn members<'a>(
+        &'a self,
+        name: &'a IdentityName,
+    ) -> impl Iterator<Item = &'a Arc<Identity>> {
         self.identities()
             .filter(move |identity| identity.name == *name || identity.groups.contains(name))
     }
 
-    /// Returns all bindings, including expired ones, ordered by subject.
+    /// Returns all bindings, including expired ones, ordered by identity.
     pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
         self.bindings.values().flat_map(|bindings| bindings.iter())
     }
 
-    /// Returns a subject's direct bindings, excluding those of its groups.
-    pub fn bindings_of(&self, subject: &str) -> &[Binding] {
-        self.bindings.get(subject).map_or(&[], |bindings| bindings)
+    /// Returns an identity's direct bindings, excluding those of its groups.
+    pub fn bindings_of(&self, identity: &str) -> &[Binding] {
+        self.bindings.get(identity).map_or(&[], |bindings| bindings)
     }
 
-    pub(super) fn shared_bindings_of(&self, subject: &str) -> Option<Arc<[Binding]>> {
-        self.bindings.get(subject).cloned()
+    pub(super) fn shared_bindings_of(&self, identity: &str) -> Option<Arc<[Binding]>> {
+        self.bindings.get(identity).cloned()
     }
 
     pub(super) fn binding_count(&self) -> usize {
@@ -262,41 +265,41 @@ impl Policy {
 
     /// Adds a binding, or replaces one that differs only in its expiry.
     pub fn put_binding(&mut self, binding: Binding) {
-        let subject = binding.subject.clone();
+        let identity = binding.identity.clone();
         let others = self
-            .bindings_of(subject.as_str())
+            .bindings_of(identity.as_str())
             .iter()
             .filter(|other| !other.eq_ignoring_expiry(&binding));
         let mut bindings: Vec<_> = others.cloned().collect();
         bindings.push(binding);
-        self.set_bindings(&subject, bindings);
+        self.set_bindings(&identity, bindings);
     }
 
     pub(crate) fn retain_bindings(
         &mut self,
-        subject: &SubjectName,
+        identity: &IdentityName,
         keep: impl Fn(&Binding) -> bool,
     ) {
         let retained =
-            self.bindings_of(subject.as_str()).iter().filter(|binding| keep(binding)).cloned();
-        self.set_bindings(subject, retained.collect());
+            self.bindings_of(identity.as_str()).iter().filter(|binding| keep(binding)).cloned();
+        self.set_bindings(identity, retained.collect());
     }
 
-    fn set_bindings(&mut self, subject: &SubjectName, bindings: Vec<Binding>) {
-        let old_count = self.bindings.remove(subject).map_or(0, |old| old.len());
+    fn set_bindings(&mut self, identity: &IdentityName, bindings: Vec<Binding>) {
+        let old_count = self.bindings.remove(identity).map_or(0, |old| old.len());
         self.binding_count =
             self.binding_count.saturating_sub(old_count).saturating_add(bindings.len());
         if !bindings.is_empty() {
-            self.bindings.insert(subject.clone(), bindings.into());
+            self.bindings.insert(identity.clone(), bindings.into());
         }
     }
 
     /// Adds a group.
-    pub fn put_group(&mut self, name: SubjectName) {
+    pub fn put_group(&mut self, name: IdentityName) {
         self.groups.insert(name);
     }
 
-    pub(super) fn remove_group(&mut self, name: &SubjectName) {
+    pub(super) fn remove_group(&mut self, name: &IdentityName) {
         self.groups.remove(name);
     }
 
@@ -311,7 +314,7 @@ impl Policy {
         self.identities.insert(identity.name.clone(), identity);
     }
 
-    pub(super) fn remove_identity(&mut self, name: &SubjectName) {
+    pub(super) fn remove_identity(&mut self, name: &IdentityName) {
         let Some(identity) = self.identities.remove(name) else { return };
         for credential in credentials_of(&identity) {
             self.credentials.remove(&credential);
@@ -355,8 +358,9 @@ impl Policy {
         }
 
         for binding in before.bindings() {
-            let Binding { subject, role, names, .. } = binding;
-            let until = map(binding.until, format_args!("{subject} as {role} over '{names}'"));
+            let Binding { identity: identity_name, role, names, .. } = binding;
+            let until =
+                map(binding.until, format_args!("{identity_name} as {role} over '{names}'"));
             if until != binding.until {
                 self.put_binding(Binding { until, ..binding.clone() });
             }
@@ -368,8 +372,8 @@ impl Policy {
         }
     }
 
-    /// Returns the subjects that differ from those in `before`. This is cheap for a recent clone.
-    pub(crate) fn changed_subjects(&self, before: &Self) -> BTreeSet<SubjectName> {
+    /// Returns the identities and groups that differ from those in `before`. This is cheap for a recent clone.
+    pub(crate) fn changed_names(&self, before: &Self) -> BTreeSet<IdentityName> {
         changed_keys(&before.identities, &self.identities)
             .chain(changed_keys(&before.bindings, &self.bindings))
             .chain(changed_keys(&before.authors, &self.authors))
@@ -394,9 +398,9 @@ impl Policy {
 }
 
 fn changed_keys<V: PartialEq>(
-    before: &OrdMap<SubjectName, V>,
-    after: &OrdMap<SubjectName, V>,
-) -> impl Iterator<Item = SubjectName> {
+    before: &OrdMap<IdentityName, V>,
+    after: &OrdMap<IdentityName, V>,
+) -> impl Iterator<Item = IdentityName> {
     before.diff(after).map(|change| match change {
         DiffItem::Add(name, _)
         | DiffItem::Remove(name, _)

@@ -12,7 +12,7 @@ use super::identity::{
     Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, SessionOrigin,
 };
 use super::issuer::Issuer;
-use super::names::{IssuerName, SubjectName};
+use super::names::{IdentityName, IssuerName};
 use super::permissions::RequiredPermission;
 use super::policy::{Credential, Policy};
 use super::program_sessions::ProgramSessions;
@@ -23,9 +23,9 @@ use super::token::{Token, TokenDigest};
 use super::trust::JwtEntry;
 use crate::id::ObjectId;
 use crate::limits::{
-    BINDINGS_MAX, CHALLENGE_SECS, GROUPS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX,
-    IDENTITY_LOGINS_MAX, IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS, SESSIONS_MAX,
-    SUBJECT_BINDINGS_MAX,
+    BINDINGS_MAX, CHALLENGE_SECS, GROUPS_MAX, IDENTITIES_MAX, IDENTITY_BINDINGS_MAX,
+    IDENTITY_GROUPS_MAX, IDENTITY_LOGINS_MAX, IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS,
+    SESSIONS_MAX,
 };
 use crate::time::Timestamp;
 
@@ -37,12 +37,12 @@ pub enum PolicyChange {
     Identity(Box<IdentityChange>),
     /// Changes a group's members. Adding a member creates the group if necessary.
     Group {
-        name: SubjectName,
-        add: Vec<SubjectName>,
-        remove: Vec<SubjectName>,
+        name: IdentityName,
+        add: Vec<IdentityName>,
+        remove: Vec<IdentityName>,
     },
     /// Removes an identity or a group, along with its bindings.
-    Remove(SubjectName),
+    Remove(IdentityName),
     Request(RequestChange),
     Apply(Batch),
     /// Logs in with an SSH key. The manager has already verified its signature over the session
@@ -85,7 +85,7 @@ pub struct Batch {
 /// creates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityChange {
-    pub name: SubjectName,
+    pub name: IdentityName,
     /// The ID to assign if the identity is new.
     pub id: ObjectId,
     pub invite: Option<CodeDigest>,
@@ -103,7 +103,7 @@ pub struct IdentityChange {
 
 impl IdentityChange {
     /// Creates an empty change.
-    pub fn new(name: SubjectName, id: ObjectId) -> Self {
+    pub fn new(name: IdentityName, id: ObjectId) -> Self {
         Self {
             name,
             id,
@@ -123,7 +123,7 @@ impl IdentityChange {
 impl Policy {
     /// Returns the permissions that a change requires. Managing identities and groups requires the admin
     /// role over `*`, while managing a binding requires the admin role over the binding's names.
-    /// Any change that lets someone act as a subject counts as granting all of that subject's
+    /// Any change that lets someone act as an identity counts as granting all of that identity's
     /// bindings.
     pub fn required_permissions(
         &self,
@@ -135,8 +135,8 @@ impl Policy {
             until,
             ..RequiredPermission::on_all(Verb::Write, Kind::Access)
         };
-        let grants_of = |subject: &SubjectName| {
-            let bindings = self.bindings_of(subject.as_str()).iter();
+        let grants_of = |identity_name: &IdentityName| {
+            let bindings = self.bindings_of(identity_name.as_str()).iter();
             bindings.filter(|binding| now < binding.until).map(RequiredPermission::to_grant)
         };
 
@@ -146,7 +146,7 @@ impl Policy {
                 let is_full = self.is_nearly_full(binding, now);
                 // Granting a role to an OIDC provider's group also lets its members log in, so it
                 // requires an admin over `*`.
-                let provider_login = binding.subject.issuer().map(|_| manage_until(binding.until).with_action("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
+                let provider_login = binding.identity.issuer().map(|_| manage_until(binding.until).with_action("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
                 [RequiredPermission::to_grant(binding)]
                     .into_iter()
                     .chain(is_full.then_some(reserved_slot))
@@ -168,10 +168,10 @@ impl Policy {
                     || change.is_suspended == Some(false)
                     || is_longer;
 
-                let subjects = existing
+                let identities = existing
                     .iter()
                     .flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
-                let delegated = subjects.filter(|_| enables_login).flat_map(grants_of);
+                let delegated = identities.filter(|_| enables_login).flat_map(grants_of);
 
                 // The caller must remain an admin for the token's whole lifetime, because tokens do
                 // not appear in policy files and gain any permissions that their identity is granted
@@ -229,9 +229,9 @@ impl Policy {
     fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
         let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
         let is_other = |other: &&Binding| now < other.until && !other.eq_ignoring_expiry(binding);
-        let subject_count =
-            self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
-        is_near(subject_count, SUBJECT_BINDINGS_MAX)
+        let identity_count =
+            self.bindings_of(binding.identity.as_str()).iter().filter(is_other).count();
+        is_near(identity_count, IDENTITY_BINDINGS_MAX)
             || is_near(self.binding_count(), BINDINGS_MAX)
                 && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
     }
@@ -264,16 +264,16 @@ impl Policy {
     }
 
     pub(super) fn grant(&mut self, binding: &Binding, now: Timestamp) -> Result<(), AccessRefusal> {
-        let subject = self.require_subject(&binding.subject)?;
+        let identity = self.require_name(&binding.identity)?;
         if binding.until <= now {
             return Err(
                 RefusalKind::Invalid.with_message("a binding's expiry must be in the future")
             );
         }
 
-        let count = self.bindings_of(subject.as_str()).len();
-        let dropped_by = self.expiry_cutoff(now, count, SUBJECT_BINDINGS_MAX);
-        self.retain_bindings(subject, |other| {
+        let count = self.bindings_of(identity.as_str()).len();
+        let dropped_by = self.expiry_cutoff(now, count, IDENTITY_BINDINGS_MAX);
+        self.retain_bindings(identity, |other| {
             dropped_by < other.until && !other.eq_ignoring_expiry(binding)
         });
 
@@ -281,16 +281,16 @@ impl Policy {
             let expired = self
                 .bindings()
                 .filter(|binding| binding.until <= now)
-                .map(|binding| binding.subject.clone());
-            for subject in expired.collect::<Vec<_>>() {
-                self.retain_bindings(&subject, |binding| now < binding.until);
+                .map(|binding| binding.identity.clone());
+            for identity in expired.collect::<Vec<_>>() {
+                self.retain_bindings(&identity, |binding| now < binding.until);
             }
         }
 
-        let subject_count = self.bindings_of(subject.as_str()).len();
+        let identity_count = self.bindings_of(identity.as_str()).len();
         AccessRefusal::require_capacity(
-            subject_count,
-            SUBJECT_BINDINGS_MAX,
+            identity_count,
+            IDENTITY_BINDINGS_MAX,
             "bindings per identity or group",
         )?;
         AccessRefusal::require_capacity(self.binding_count(), BINDINGS_MAX, "bindings")?;
@@ -300,26 +300,31 @@ impl Policy {
     }
 
     fn revoke(&mut self, binding: &Binding) -> Result<(), AccessRefusal> {
-        let Binding { subject, role, names, .. } = binding;
-        if !self.bindings_of(subject.as_str()).iter().any(|other| other.eq_ignoring_expiry(binding))
+        let Binding { identity: identity_name, role, names, .. } = binding;
+        if !self
+            .bindings_of(identity_name.as_str())
+            .iter()
+            .any(|other| other.eq_ignoring_expiry(binding))
         {
-            let mut groups =
-                self.identity(subject.as_str()).into_iter().flat_map(|identity| &identity.groups);
-            let is_bound = |group: &&SubjectName| {
+            let mut groups = self
+                .identity(identity_name.as_str())
+                .into_iter()
+                .flat_map(|identity| &identity.groups);
+            let is_bound = |group: &&IdentityName| {
                 self.bindings_of(group.as_str())
                     .iter()
                     .any(|other| (other.role, &other.names) == (*role, names))
             };
             let hint = groups.find(is_bound).map_or_else(
                 || ". See: coffer access ls".to_owned(),
-                |group| format!(", but the group {group} does. To remove {subject} from it, run: coffer access group rm {group} {subject}"),
+                |group| format!(", but the group {group} does. To remove {identity_name} from it, run: coffer access group rm {group} {identity_name}"),
             );
             return Err(RefusalKind::NotFound.with_message(format!(
-                "{subject} has no direct binding for the {role} role over '{names}'{hint}"
+                "{identity_name} has no direct binding for the {role} role over '{names}'{hint}"
             )));
         }
 
-        self.retain_bindings(subject, |other| !other.eq_ignoring_expiry(binding));
+        self.retain_bindings(identity_name, |other| !other.eq_ignoring_expiry(binding));
         Ok(())
     }
 
@@ -336,9 +341,9 @@ impl Policy {
         let mut identity = match self.identity(name.as_str()) {
             Some(existing) => Identity::clone(existing),
             None if had_logins && !adds_credential => return Ok(()),
-            None if self.has_subject(name) => return Err(wrong_subject_kind(name, "an identity")),
+            None if self.has_name(name) => return Err(wrong_name_kind(name, "an identity")),
             None if !adds_credential || name.issuer().is_some() => {
-                return Err(AccessRefusal::no_subject(name));
+                return Err(AccessRefusal::unknown_name(name));
             }
             None => {
                 AccessRefusal::require_capacity(
@@ -430,13 +435,13 @@ impl Policy {
 
     fn change_group(
         &mut self,
-        name: &SubjectName,
-        add: &[SubjectName],
-        remove: &[SubjectName],
+        name: &IdentityName,
+        add: &[IdentityName],
+        remove: &[IdentityName],
     ) -> Result<(), AccessRefusal> {
         if !self.has_group(name) {
-            if self.has_subject(name) || name.issuer().is_some() || add.is_empty() {
-                return Err(wrong_subject_kind(name, "a group whose members can be changed"));
+            if self.has_name(name) || name.issuer().is_some() || add.is_empty() {
+                return Err(wrong_name_kind(name, "a group whose members can be changed"));
             }
             AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());
@@ -445,7 +450,7 @@ impl Policy {
         for member in remove {
             let mut identity = self.member(member)?;
             if !identity.groups.remove(name) {
-                return Err(wrong_subject_kind(member, &format!("in the group {name}")));
+                return Err(wrong_name_kind(member, &format!("in the group {name}")));
             }
             self.put_identity(identity);
         }
@@ -462,21 +467,21 @@ impl Policy {
     }
 
     /// Looks up a group member. Only identities can be members, because groups do not nest.
-    fn member(&self, name: &SubjectName) -> Result<Identity, AccessRefusal> {
+    fn member(&self, name: &IdentityName) -> Result<Identity, AccessRefusal> {
         match self.identity(name.as_str()) {
             Some(identity) => Ok(Identity::clone(identity)),
-            None if self.has_subject(name) => Err(wrong_subject_kind(name, "an identity")),
-            None => Err(AccessRefusal::no_subject(name)),
+            None if self.has_name(name) => Err(wrong_name_kind(name, "an identity")),
+            None => Err(AccessRefusal::unknown_name(name)),
         }
     }
 
-    fn remove(&mut self, name: &SubjectName) -> Result<(), AccessRefusal> {
+    fn remove(&mut self, name: &IdentityName) -> Result<(), AccessRefusal> {
         if name.is_built_in() {
             return Err(RefusalKind::Invalid.with_message(format!(
                 "{name} is built in. Revoke its permissions instead: coffer access revoke {name} ROLE NAMES"
             )));
         }
-        if !self.has_subject(name) {
+        if !self.has_name(name) {
             return Err(
                 RefusalKind::NotFound.with_message(format!("there is no identity or group {name}"))
             );
@@ -629,7 +634,7 @@ fn should_retain_session(session: &Session, now: Timestamp) -> bool {
     now < session.until.plus(CHALLENGE_SECS * 1_000_000_000)
 }
 
-fn wrong_subject_kind(name: &SubjectName, expected: &str) -> AccessRefusal {
+fn wrong_name_kind(name: &IdentityName, expected: &str) -> AccessRefusal {
     RefusalKind::Invalid.with_message(format!("{name} is not {expected}"))
 }
 
@@ -638,8 +643,8 @@ impl fmt::Display for PolicyChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Grant(binding) => write!(f, "grant {binding}"),
-            Self::Revoke(Binding { subject, role, names, .. }) => {
-                write!(f, "revoke {subject} {role} {}", names.to_quoted_word())
+            Self::Revoke(Binding { identity, role, names, .. }) => {
+                write!(f, "revoke {identity} {role} {}", names.to_quoted_word())
             }
             Self::Identity(change) => change.fmt(f),
             Self::Group { name, add, remove } => {

@@ -10,7 +10,7 @@ use coffer_pki::public::KeyDigest;
 use imbl::{OrdMap, OrdSet};
 
 use super::identity::Session;
-use super::names::SubjectName;
+use super::names::IdentityName;
 use crate::time::Timestamp;
 
 /// The maximum number of expired sessions that are removed on each login. It is greater than one so
@@ -23,22 +23,22 @@ type ByTime = OrdSet<(Timestamp, KeyDigest)>;
 /// an empty entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ProgramSessions {
-    by_key: OrdMap<KeyDigest, Arc<(SubjectName, Session)>>,
+    by_key: OrdMap<KeyDigest, Arc<(IdentityName, Session)>>,
     by_end: ByTime,
     /// Each identity's sessions, in the order of eviction.
-    by_identity: OrdMap<SubjectName, ByTime>,
-    counts: OrdSet<(usize, SubjectName)>,
+    by_identity: OrdMap<IdentityName, ByTime>,
+    counts: OrdSet<(usize, IdentityName)>,
     /// Pairs of a parent, which may be gone, and its child.
     children: OrdSet<(KeyDigest, KeyDigest)>,
 }
 
 impl ProgramSessions {
     /// Returns the session for a key and the name of its identity, even if the session has expired.
-    pub(super) fn find(&self, key: &KeyDigest) -> Option<&(SubjectName, Session)> {
+    pub(super) fn find(&self, key: &KeyDigest) -> Option<&(IdentityName, Session)> {
         self.by_key.get(key).map(Arc::as_ref)
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &(SubjectName, Session)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &(IdentityName, Session)> {
         self.by_key.values().map(Arc::as_ref)
     }
 
@@ -46,7 +46,7 @@ impl ProgramSessions {
         self.by_key.len()
     }
 
-    pub(super) fn keys_of(&self, name: &SubjectName) -> impl Iterator<Item = &KeyDigest> {
+    pub(super) fn keys_of(&self, name: &IdentityName) -> impl Iterator<Item = &KeyDigest> {
         self.by_identity.get(name).into_iter().flatten().map(|(_, key)| key)
     }
 
@@ -68,7 +68,7 @@ impl ProgramSessions {
         }
     }
 
-    pub(super) fn insert(&mut self, name: SubjectName, session: Session) {
+    pub(super) fn insert(&mut self, name: IdentityName, session: Session) {
         self.remove(&session.key);
         let expiry_key = (session.until, session.key);
         self.by_end.insert(expiry_key);
@@ -92,7 +92,7 @@ impl ProgramSessions {
     /// Removes an identity's sessions that match the predicate.
     pub(super) fn remove_matching(
         &mut self,
-        name: &SubjectName,
+        name: &IdentityName,
         predicate: impl Fn(&Session) -> bool,
     ) {
         for (_, key) in self.by_identity.get(name).cloned().unwrap_or_default() {
@@ -104,7 +104,7 @@ impl ProgramSessions {
 
     fn update_identity_index<T>(
         &mut self,
-        name: &SubjectName,
+        name: &IdentityName,
         change: impl FnOnce(&mut ByTime) -> T,
     ) {
         let mut sessions = self.by_identity.remove(name).unwrap_or_default();
@@ -132,10 +132,10 @@ mod tests {
 
     #[test]
     fn full_table_evicts_oldest_session_of_busiest_identity() {
-        let [quiet, busy] = ["quiet", "busy"].map(|name| SubjectName::parse(name).unwrap());
+        let [quiet, busy] = ["quiet", "busy"].map(|name| IdentityName::parse(name).unwrap());
         let mut sessions = ProgramSessions::default();
         let key = |n| KeyDigest::from_bytes([n; 32]);
-        let mut log_in = |name: &SubjectName, n: u8, now| {
+        let mut log_in = |name: &IdentityName, n: u8, now| {
             let until = Timestamp::from_nanos(100 + u64::from(n));
             sessions.make_room(4, Timestamp::from_nanos(now));
             let session = Session::new(key(n), SessionOrigin::Token(TokenDigest([0; 32])), until);
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn long_lived_orphan_is_evicted_before_fresh_and_renewed_logins() {
-        let name = SubjectName::parse("ci").unwrap();
+        let name = IdentityName::parse("ci").unwrap();
         let time = Timestamp::from_nanos;
         let mut sessions = ProgramSessions::default();
         let key = |n| KeyDigest::from_bytes([n; 32]);

@@ -1,7 +1,7 @@
 //! Authentication and authorization errors. Their messages never reveal anything that the caller
 //! may not see.
 
-use super::names::SubjectName;
+use super::names::IdentityName;
 
 /// An authentication or authorization error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ impl RefusalKind {
 }
 
 impl AccessRefusal {
-    pub(super) fn no_subject(name: &SubjectName) -> Self {
+    pub(super) fn unknown_name(name: &IdentityName) -> Self {
         if let Some(issuer) = name.issuer() {
             return RefusalKind::NotFound.with_message(format!(
                 "{name} refers to the OIDC provider {issuer}, which does not exist. See: coffer access issuer ls"

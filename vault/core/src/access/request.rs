@@ -2,7 +2,7 @@
 //! defines who may open and close requests.
 
 use super::identity::Binding;
-use super::names::{Names, SubjectName};
+use super::names::{IdentityName, Names};
 use super::role::Role;
 use crate::audit::attribution::Note;
 use crate::id::ObjectId;
@@ -13,7 +13,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 /// A grant that an identity requests for itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestedGrant {
-    pub subject: SubjectName,
+    pub identity: IdentityName,
     pub role: Role,
     pub names: Names,
     /// The grant's duration, starting when it is approved.
@@ -38,7 +38,7 @@ pub struct AccessRequest {
 pub struct Decision {
     pub verdict: Verdict,
     /// The identity that closed the request, or `None` if the caller had no identity, such as root.
-    pub decided_by: Option<SubjectName>,
+    pub decided_by: Option<IdentityName>,
 }
 
 /// The ways to close a request.
@@ -60,13 +60,18 @@ impl RequestedGrant {
     /// Returns the binding that approving the request now would create.
     pub fn binding(&self, now: Timestamp) -> Binding {
         let until = now.plus(self.duration_secs.saturating_mul(SECOND_NS));
-        Binding { subject: self.subject.clone(), role: self.role, names: self.names.clone(), until }
+        Binding {
+            identity: self.identity.clone(),
+            role: self.role,
+            names: self.names.clone(),
+            until,
+        }
     }
 
     /// Formats the request as the arguments of `coffer access grant`.
     pub(super) fn as_grant(&self) -> String {
-        let Self { subject, role, names, duration_secs, .. } = self;
-        format!("{subject} {role} '{names}' --for {}", format_duration(*duration_secs))
+        let Self { identity, role, names, duration_secs, .. } = self;
+        format!("{identity} {role} '{names}' --for {}", format_duration(*duration_secs))
     }
 }
 

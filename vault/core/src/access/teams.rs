@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::{AccessRefusal, Author, Binding, Kind, Names, Policy, PolicyChange, Role, Verb};
-use crate::limits::{TEAM_BINDINGS_MAX, TEAM_SUBJECT_BINDINGS_MAX};
+use crate::limits::{TEAM_BINDINGS_MAX, TEAM_IDENTITY_BINDINGS_MAX};
 use crate::time::Timestamp;
 
 impl Policy {
@@ -81,10 +81,10 @@ impl Policy {
             let is_other = |binding: &&Binding| {
                 now < binding.until && team.covers(binding.names.as_str()) && *binding != new
             };
-            let count = self.bindings_of(new.subject.as_str()).iter().filter(is_other).count();
+            let count = self.bindings_of(new.identity.as_str()).iter().filter(is_other).count();
             AccessRefusal::require_capacity(
                 count,
-                TEAM_SUBJECT_BINDINGS_MAX,
+                TEAM_IDENTITY_BINDINGS_MAX,
                 "bindings per team for one identity or group",
             )?;
 
@@ -113,7 +113,7 @@ impl Policy {
         for team in before.pinned_teams().filter(|team| team.covers(names.as_str())) {
             let is_by_lead = |binding: &Binding| {
                 team.covers(binding.names.as_str())
-                    && self.author_of(&binding.subject, &binding.into()).is_some_and(is_lead)
+                    && self.author_of(&binding.identity, &binding.into()).is_some_and(is_lead)
             };
             if !self.bindings().any(is_by_lead) {
                 self.pinned_teams.remove(team);

@@ -14,7 +14,7 @@ use super::bearer::Lease;
 use super::identity::{CodeDigest, Identity, Login, Session, SessionOrigin};
 use super::issuer::{Issuer, OidcClient};
 use super::jwt_login::JwtLogin;
-use super::names::{IssuerName, SubjectName};
+use super::names::{IdentityName, IssuerName};
 use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::token::{Token, TokenDigest};
@@ -38,13 +38,13 @@ pub struct JwtEntry {
     /// The login that the JWT matches.
     pub login: JwtLogin,
     /// The groups listed in the JWT that have role bindings. Only used for OIDC logins.
-    pub groups: Vec<SubjectName>,
+    pub groups: Vec<IdentityName>,
     /// The digest of the invitation code that links the OIDC account to an identity. Only used for
     /// OIDC logins.
     pub code: Option<CodeDigest>,
     /// The name and ID of the identity to create for an OIDC user who has none yet but belongs to a
     /// group with a role.
-    pub newcomer: Option<(SubjectName, ObjectId)>,
+    pub newcomer: Option<(IdentityName, ObjectId)>,
     pub is_by_device_flow: bool,
 }
 
@@ -66,7 +66,7 @@ impl JwtEntry {
 pub struct JwtRequest<'a> {
     pub session: KeyDigest,
     /// The identity to log in as, if the JWT matches several.
-    pub identity: Option<&'a SubjectName>,
+    pub identity: Option<&'a IdentityName>,
     pub code: Option<CodeDigest>,
     /// The ID to assign if a new identity is created.
     pub id: ObjectId,
@@ -81,7 +81,7 @@ impl Policy {
             Some(existing) if (existing.kind, &existing.url) == (issuer.kind, &issuer.url) => {}
             // The claims in existing logins are meaningful only for the original issuer, so an
             // issuer's kind or URL can change only while it is unused.
-            Some(_) if self.subjects_of_issuer(name).is_empty() => {}
+            Some(_) if self.names_of_issuer(name).is_empty() => {}
             Some(_) => {
                 return Err(RefusalKind::Invalid.with_message(format!(
                     "the issuer {name} is in use, so its kind and URL cannot change: add the new one under another name"
@@ -108,8 +108,8 @@ impl Policy {
         if self.issuer(name).is_some_and(|old| old.required_claims != issuer.required_claims) {
             // These sessions could otherwise last forever without meeting the new requirements.
             let is_ended = |session: &Session| matches!(&session.origin, SessionOrigin::Jwt(login) if login.is_renewable() && login.issuer() == name);
-            for subject in self.subjects_of_issuer(name) {
-                self.programs.remove_matching(&subject, is_ended);
+            for identity_name in self.names_of_issuer(name) {
+                self.programs.remove_matching(&identity_name, is_ended);
             }
         }
 
@@ -125,24 +125,24 @@ impl Policy {
         force: bool,
     ) -> Result<(), AccessRefusal> {
         self.issuer(name).ok_or_else(|| no_issuer(name))?;
-        let subjects = self.subjects_of_issuer(name);
-        if !force && !subjects.is_empty() {
+        let identities = self.names_of_issuer(name);
+        if !force && !identities.is_empty() {
             return Err(RefusalKind::Invalid.with_message(format!(
                 "the issuer {name} is used by {}. To permanently remove their logins from this issuer, run: coffer access issuer rm --force {name}",
-                format_name_list(subjects.iter())
+                format_name_list(identities.iter())
             )));
         }
 
         let uses_issuer = |session: &Session| session.origin.issuer() == Some(name);
-        for subject in subjects {
-            let Some(existing) = self.identity(subject.as_str()) else {
-                self.retain_bindings(&subject, |_| false);
+        for identity_name in identities {
+            let Some(existing) = self.identity(identity_name.as_str()) else {
+                self.retain_bindings(&identity_name, |_| false);
                 continue;
             };
             let mut identity = Identity::clone(existing);
             identity.logins.retain(|login| login.issuer() != Some(name));
             identity.sessions.retain(|session| !uses_issuer(session));
-            self.programs.remove_matching(&subject, uses_issuer);
+            self.programs.remove_matching(&identity_name, uses_issuer);
             self.put_identity(identity);
         }
 
@@ -150,9 +150,9 @@ impl Policy {
         Ok(())
     }
 
-    /// Returns the subjects that depend on an issuer: identities that log in through it, and those
+    /// Returns the names that depend on an issuer: identities that log in through it, and those
     /// of its groups that have bindings.
-    pub fn subjects_of_issuer(&self, name: &IssuerName) -> Vec<SubjectName> {
+    pub fn names_of_issuer(&self, name: &IssuerName) -> Vec<IdentityName> {
         let has_login = |identity: &&Arc<Identity>| {
             identity.logins.iter().any(|login| login.issuer() == Some(name))
         };
@@ -216,7 +216,7 @@ impl Policy {
         let login = login
             .map_err(|_| RefusalKind::Denied.with_message("the ID token has no usable 'sub'"))?;
 
-        let is_bound = |group: &SubjectName| self.is_bound(group, now);
+        let is_bound = |group: &IdentityName| self.is_bound(group, now);
         let groups: BTreeSet<_> =
             groups_from_claims(issuer, client, claims).filter(is_bound).collect();
         let groups: Vec<_> = groups.into_iter().take(IDENTITY_GROUPS_MAX).collect();
@@ -234,11 +234,11 @@ impl Policy {
         let hint =
             claims.text("preferred_username").or_else(|| claims.text("email")).unwrap_or_default();
         let newcomer = is_new
-            .then(|| (SubjectName::for_new_user(&issuer.name, &hint, request.id), request.id));
+            .then(|| (IdentityName::for_new_user(&issuer.name, &hint, request.id), request.id));
         Ok(JwtEntry { groups, code: request.code, newcomer, ..JwtEntry::new(session, login) })
     }
 
-    fn is_bound(&self, group: &SubjectName, now: Timestamp) -> bool {
+    fn is_bound(&self, group: &IdentityName, now: Timestamp) -> bool {
         self.bindings_of(group.as_str()).iter().any(|binding| now < binding.until)
     }
 
@@ -248,7 +248,7 @@ impl Policy {
         &'a self,
         issuer: &'a IssuerName,
         claims: &Claims<'_>,
-    ) -> Vec<(&'a JwtLogin, &'a SubjectName)> {
+    ) -> Vec<(&'a JwtLogin, &'a IdentityName)> {
         let mut candidates = Vec::new();
         let mut next_name = String::new();
         while let Some((first, _)) = self.logins_from(issuer, &next_name, "").next() {
@@ -267,7 +267,7 @@ impl Policy {
         &self,
         issuer: &Issuer,
         claims: &Claims<'_>,
-        requested: Option<&SubjectName>,
+        requested: Option<&IdentityName>,
     ) -> Result<JwtLogin, AccessRefusal> {
         let matches =
             self.candidate_logins(&issuer.name, claims).into_iter().filter(|(login, name)| {
@@ -290,7 +290,7 @@ impl Policy {
                 requested.map_or_default(|name| format!(" of {name}")),
                 claims_text(claims, &issuer.identifying_claims()),
                 describe_claims(claims, &lacking),
-                requested.map_or("NAME", SubjectName::as_str),
+                requested.map_or("NAME", IdentityName::as_str),
             ))),
         }
     }
@@ -307,7 +307,7 @@ impl Policy {
             (Some(identity), _) if identity.is_active(now) => Ok(Arc::clone(identity)),
             (Some(identity), _) => Err(identity.inactive_error()),
             (None, Some((name, id)))
-                if !self.has_subject(name)
+                if !self.has_name(name)
                     && entry.groups.iter().any(|group| self.is_bound(group, now)) =>
             {
                 // The last 10% of the identity limit is reserved for invited identities.
@@ -476,9 +476,9 @@ fn groups_from_claims<'a>(
     issuer: &'a Issuer,
     client: &OidcClient,
     claims: &Claims<'a>,
-) -> impl Iterator<Item = SubjectName> + use<'a> {
+) -> impl Iterator<Item = IdentityName> + use<'a> {
     let groups = claims.texts(&client.groups_claim);
-    groups.filter_map(|group| SubjectName::for_provider_group(&issuer.name, group))
+    groups.filter_map(|group| IdentityName::for_provider_group(&issuer.name, group))
 }
 
 /// Lists a person's groups, or explains why there are none.

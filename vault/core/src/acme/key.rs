@@ -8,8 +8,8 @@ use coffer_pki::workload::{DnsName, DnsPattern, Name};
 
 use super::limits::KEY_TTL_MAX_SECS;
 use crate::access::{
-    AccessRefusal, Credential, Names, Network, Permissions, Policy, RefusalKind,
-    RequiredPermission, SubjectName,
+    AccessRefusal, Credential, IdentityName, Names, Network, Permissions, Policy, RefusalKind,
+    RequiredPermission,
 };
 use crate::id::ObjectId;
 use crate::name::ServiceName;
@@ -52,7 +52,7 @@ pub struct KeyOrigin {
     /// The team whose storage it counts against, instead of its creator's.
     pub team: Option<Names>,
     /// Those who created or resumed it, with their sponsors.
-    pub authors: Vec<SubjectName>,
+    pub authors: Vec<IdentityName>,
 }
 
 /// The reason that a key's accounts are refused until an admin resumes it.
@@ -67,7 +67,7 @@ pub enum KeyBlock {
 /// The identity whose permissions a key depends on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Creator {
-    pub name: SubjectName,
+    pub name: IdentityName,
     /// The identity's ID, so that a later identity with the same name does not revive the key.
     pub id: ObjectId,
 }
@@ -228,7 +228,7 @@ impl ExternalKey {
     /// Returns whether the creator may still use the profile, regardless of how it logs in.
     pub(crate) fn is_authorized(&self, policy: &Policy, now: Timestamp) -> bool {
         self.creator.as_ref().is_none_or(|creator| {
-            let permissions = policy.permissions_of_subject(&creator.name, now);
+            let permissions = policy.permissions_of_name(&creator.name, now);
             permissions.identity().map(|identity| identity.id) == Some(creator.id)
                 && self
                     .spec

@@ -8,7 +8,7 @@ use imbl::OrdMap;
 
 use super::Health;
 use super::instance_spec::InstanceSpec;
-use crate::access::{Permissions, Policy, SubjectName};
+use crate::access::{IdentityName, Permissions, Policy};
 use crate::id::ObjectId;
 use crate::name::Folded;
 use crate::time::Timestamp;
@@ -38,7 +38,7 @@ pub struct Registration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     pub id: ObjectId,
-    pub name: SubjectName,
+    pub name: IdentityName,
 }
 
 /// A change to the registrations, which are identified by their serials.
@@ -91,7 +91,7 @@ impl Owner {
     pub fn permissions(&self, policy: &Policy, now: Timestamp) -> Permissions {
         let identity =
             policy.identity(self.name.as_str()).filter(|identity| identity.id == self.id);
-        identity.map_or_default(|_| policy.permissions_of_subject(&self.name, now))
+        identity.map_or_default(|_| policy.permissions_of_name(&self.name, now))
     }
 }
 

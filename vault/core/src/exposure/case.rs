@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Fingerprint;
-use crate::access::{Kind, Permissions, RequiredPermission, SubjectName, Verb, WordError, words};
+use crate::access::{IdentityName, Kind, Permissions, RequiredPermission, Verb, WordError, words};
 use crate::id::{NodeId, ObjectId};
 use crate::time::Timestamp;
 
@@ -19,9 +19,9 @@ pub(crate) const GAP_SUFFIX: &str = "?";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// A person, a program or a group.
-    Identity(SubjectName),
+    Identity(IdentityName),
     /// An access token's ID, and its identity.
-    Token(Arc<str>, SubjectName),
+    Token(Arc<str>, IdentityName),
     Node(NodeId),
     /// One leaked version of a secret.
     Version(ObjectId, u32),
@@ -172,7 +172,7 @@ impl CaseAction {
 }
 
 impl Subject {
-    pub fn identity(&self) -> Option<&SubjectName> {
+    pub fn identity(&self) -> Option<&IdentityName> {
         if let Self::Identity(name) | Self::Token(_, name) = self { Some(name) } else { None }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Span;
-use crate::access::{Names, Role, SubjectName};
+use crate::access::{IdentityName, Names, Role};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::limits::{LEDGER_LINKS_MAX, LEDGER_MERGED_LINKS_MAX, LINK_SPANS_MAX};
 use crate::secret::VersionRef;
@@ -20,7 +20,7 @@ pub enum Party {
     /// The identities and nodes that a ledger no longer has room to name.
     Anyone,
     /// An identity or a group.
-    Subject(SubjectName),
+    Identity(IdentityName),
     /// An access token, by its ID.
     Token(Arc<str>),
     Node(NodeId),
@@ -54,7 +54,7 @@ pub enum Target {
     Created(Party),
     /// A binding, membership or reinstatement that the party gave to someone else. It counts only
     /// once it has ended, because until then a person can vouch for it by adopting it.
-    Gift(SubjectName, Box<Self>),
+    Gift(IdentityName, Box<Self>),
 }
 
 pub type Link = (Party, Target);

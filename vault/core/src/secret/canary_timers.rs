@@ -164,7 +164,10 @@ impl Trial<'_> {
         canary_targets: &mut CanaryTargets,
     ) -> (Verdict, u64) {
         let verdicts = subscribers.iter().map(|subscriber| {
-            (self.judge_service(subscriber, canary_targets), subscriber.service.spec.update.monitor_ns)
+            (
+                self.judge_service(subscriber, canary_targets),
+                subscriber.service.spec.update.monitor_ns,
+            )
         });
         let has_volumes = subscribers.iter().any(|subscriber| subscriber.service.spec.is_volume());
         let holders = if has_volumes { self.judge_holders() } else { Verdict::Healthy };

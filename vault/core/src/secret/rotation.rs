@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::canary::Failure;
 use super::fields::{self, FieldName, FieldsError};
 use super::{Class, Secret};
-use crate::access::{Approver, SubjectName};
+use crate::access::{Approver, IdentityName};
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
 use crate::name::ServiceName;
@@ -74,7 +74,7 @@ pub struct Rotation {
     /// The caller whose permissions the schedule uses, or `None` for root.
     pub author: Option<Approver>,
     /// The caller who set the schedule. Its sponsors follow. Empty for root.
-    pub set_by: Vec<SubjectName>,
+    pub set_by: Vec<IdentityName>,
     /// The log index at which the secret was restored or undeleted, until an operator resumes the
     /// schedule.
     pub paused_index: Option<u64>,

@@ -7,7 +7,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::Secret;
 use super::prefix_totals::PrefixTotals;
-use crate::access::{Names, SubjectName};
+use crate::access::{IdentityName, Names};
 use crate::id::ObjectId;
 use crate::keys::seal::Epoch;
 use crate::name::Folded;
@@ -33,8 +33,8 @@ pub enum TrashStep {
     Undelete,
     Purge,
     Expire,
-    /// Frees memory for a write by this subject, or by root.
-    MakeRoom(Option<SubjectName>),
+    /// Frees memory for a write by this identity, or by root.
+    MakeRoom(Option<IdentityName>),
 }
 
 /// A deleted secret.

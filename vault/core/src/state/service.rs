@@ -432,7 +432,7 @@ impl State {
         self.put_service(stamp, EventAction::Update, updated);
     }
 
-    /// Returns the subject that last changed a service, if that subject is not allowed to use a
+    /// Returns the identity that last changed a service, if that identity is not allowed to use a
     /// secret or config that a rollback would grant again.
     fn unauthorized_author(
         &self,

@@ -61,7 +61,7 @@ impl State {
     pub(super) fn notify_access_request(&mut self, change: &PolicyChange) {
         if let PolicyChange::Request(RequestChange::Open(id, requested)) = change {
             let message = |cluster, time| Message::access_requested(cluster, time, *id, requested);
-            self.notify(format!("identity {}", requested.subject), message, Webhook::enqueue);
+            self.notify(format!("identity {}", requested.identity), message, Webhook::enqueue);
         }
     }
 

@@ -16,7 +16,7 @@ fn task_metadata(slot: u64) -> TaskMetadata {
 
 fn render_in_slot(slot: u64, text: &str) -> Result<String, Fault> {
     let facts = task_metadata(slot);
-    let subject = Subject {
+    let data = TemplateData {
         task: TaskId::from_entropy([2; 17]),
         facts: &facts,
         node_id: "node1",
@@ -34,7 +34,7 @@ fn render_in_slot(slot: u64, text: &str) -> Result<String, Fault> {
     };
     let template = Template::parse(text.as_bytes()).map_err(|error| error.fault)?;
     let rendered = template
-        .render(&subject, Some(&mut resolver), &WorkBudget::default())
+        .render(&data, Some(&mut resolver), &WorkBudget::default())
         .map_err(|error| error.fault)?;
     Ok(rendered.into_iter().map(char::from).collect())
 }
@@ -218,17 +218,14 @@ fn non_secret_templates_cannot_use_lookups() {
     let os = "linux";
     let architecture = "x86_64";
     let task = TaskId::from_entropy([2; 17]);
-    let subject = Subject { task, facts: &facts, node_id, hostname, os, architecture };
+    let data = TemplateData { task, facts: &facts, node_id, hostname, os, architecture };
     assert_eq!(
-        render_text("{{.Node.Hostname}}-{{.Task.Slot}}", &subject, &WorkBudget::default()).unwrap(),
+        render_text("{{.Node.Hostname}}-{{.Task.Slot}}", &data, &WorkBudget::default()).unwrap(),
         "h-1"
     );
-    assert_eq!(
-        render_text("as } it { is", &subject, &WorkBudget::default()).unwrap(),
-        "as } it { is"
-    );
+    assert_eq!(render_text("as } it { is", &data, &WorkBudget::default()).unwrap(), "as } it { is");
     let fault =
-        render_text("{{secret \"password\"}}", &subject, &WorkBudget::default()).unwrap_err().fault;
+        render_text("{{secret \"password\"}}", &data, &WorkBudget::default()).unwrap_err().fault;
     assert_eq!(fault, Fault::LookupNotAllowed);
     assert_eq!([is_template_driver(""), is_template_driver("golang")], [Ok(false), Ok(true)]);
     assert_eq!(is_template_driver("bogus"), Err(DriverError));

@@ -45,15 +45,15 @@ impl Message {
         id: ObjectId,
         requested: &RequestedGrant,
     ) -> Self {
-        let RequestedGrant { subject, role, names, duration_secs, reason } = requested;
+        let RequestedGrant { identity, role, names, duration_secs, reason } = requested;
         let duration = format_duration(*duration_secs);
         let reason = reason.as_str();
         let text = format!(
-            "{subject} requests the {role} role over '{names}' for {duration}\nReason: {reason}\nTo approve it: coffer access approve {id}"
+            "{identity} requests the {role} role over '{names}' for {duration}\nReason: {reason}\nTo approve it: coffer access approve {id}"
         );
         let data = json!({
             "request": id.as_str(),
-            "identity": subject.as_str(),
+            "identity": identity.as_str(),
             "role": role.to_string(),
             "names": names.as_str(),
             "duration_seconds": duration_secs,

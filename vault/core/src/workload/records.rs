@@ -15,7 +15,7 @@ use super::limits::{
     REQUESTER_RECORD_BYTES_MAX, SWEEP_BATCH, TTL_MAX_SECS,
 };
 use super::request::{CertificateRequest, Requester, Variables};
-use crate::access::{AccessRefusal, Names, RefusalKind, SubjectName, add_authors};
+use crate::access::{AccessRefusal, IdentityName, Names, RefusalKind, add_authors};
 use crate::id::{ObjectId, TaskId};
 
 /// The estimated memory of a record with its index entries, and of each name apart from its text.
@@ -227,7 +227,7 @@ pub struct Records {
     by_task: OrdMap<(TaskId, ObjectId), Serial>,
     bytes: OrdMap<Total, usize>,
     /// The authors of each removed service that still has records. They may have copied its keys.
-    pub former_authors: OrdMap<String, Vec<SubjectName>>,
+    pub former_authors: OrdMap<String, Vec<IdentityName>>,
 }
 
 impl Records {
@@ -367,7 +367,7 @@ impl Records {
     }
 
     /// Remembers the authors of a service that is being removed, if it has any records.
-    pub(crate) fn keep_authors(&mut self, requester: String, authors: &[SubjectName]) {
+    pub(crate) fn keep_authors(&mut self, requester: String, authors: &[IdentityName]) {
         if !authors.is_empty() && self.used_bytes(&Total::Of(requester.clone())) > 0 {
             add_authors(self.former_authors.entry(requester).or_default(), authors);
         }

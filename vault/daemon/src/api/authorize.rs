@@ -8,7 +8,9 @@ use std::task::{Context, Poll};
 
 use axum::body::to_bytes;
 use coffer_audit::{Record, RecordedCall};
-use coffer_core::access::{Call, CallRule, Caller, Kind, RequiredPermission, Permissions, Verb, may_call};
+use coffer_core::access::{
+    Call, CallRule, Caller, Kind, Permissions, RequiredPermission, Verb, may_call,
+};
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::ObjectId;
 use coffer_core::kv;
@@ -374,8 +376,9 @@ impl CallAudit {
         }
 
         // Identify the caller even if the call was rejected before permissions were loaded.
-        let manager = daemon.manager().ok().filter(|_| self.permissions.subjects().next().is_none());
-        let current_permissions = manager.map(|manager| manager.permissions_now(Some(&self.admitted.actor)));
+        let manager = daemon.manager().ok().filter(|_| self.permissions.names().next().is_none());
+        let current_permissions =
+            manager.map(|manager| manager.permissions_now(Some(&self.admitted.actor)));
         let permissions = current_permissions.as_ref().unwrap_or(&self.permissions);
 
         // Only a successful call was allowed by a binding.

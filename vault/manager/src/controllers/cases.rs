@@ -77,7 +77,7 @@ impl Controller for Cases {
 #[cfg(test)]
 mod tests {
     use coffer_core::access::{
-        Binding, CodeDigest, FOREVER, IdentityChange, Names, PolicyChange, Role, SubjectName,
+        Binding, CodeDigest, FOREVER, IdentityChange, IdentityName, Names, PolicyChange, Role,
     };
     use coffer_core::exposure::{CaseAction, Subject};
     use coffer_core::id::ObjectId;
@@ -89,11 +89,11 @@ mod tests {
 
     /// Opens a case about an admin, which stays open until the cluster's keys are replaced.
     async fn open_case(manager: &Manager) {
-        let name = SubjectName::parse("boss").unwrap();
+        let name = IdentityName::parse("boss").unwrap();
         let mut identity = IdentityChange::new(name.clone(), ObjectId::from_entropy([1; 17]));
         identity.invite = Some(CodeDigest([1; 32]));
         let role = Role::Admin;
-        let binding = Binding { subject: name.clone(), role, names: Names::all(), until: FOREVER };
+        let binding = Binding { identity: name.clone(), role, names: Names::all(), until: FOREVER };
         let subject = Subject::Identity(name);
         let open = CaseAction::Open { subject, since: Timestamp::default(), note: String::new() };
         for action in [

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_core::access::{RefusalKind, Permissions};
+use coffer_core::access::{Permissions, RefusalKind};
 use coffer_core::exposure::{CaseAction, Item, ItemKind, ItemState, Subject, matches_item};
 use coffer_core::limits::CASE_BATCH_MAX;
 use coffer_core::state::command::Action;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::access::{Caller, Names, SubjectName, Verb};
+use coffer_core::access::{Caller, IdentityName, Names, Verb};
 use coffer_core::cluster::stamp::Times;
 use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashChange, TrashStep};
 use coffer_core::state::State;
@@ -105,7 +105,7 @@ impl Manager {
         let ids = ids.filter(|ids| !ids.is_empty()).ok_or(error)?;
 
         let permissions = state.permissions(actor, now);
-        let writer = permissions.subjects().next().and_then(|name| SubjectName::parse(name).ok());
+        let writer = permissions.names().next().and_then(|name| IdentityName::parse(name).ok());
         drop(state);
 
         for ids in ids.chunks(TRASH_BATCH_MAX) {

@@ -20,7 +20,7 @@ use coffer_core::state::State;
 use coffer_core::state::command::{
     Action, Command, NodeAction, Outcome, Refusal, SecretAction, ServiceAction, UpdateService,
 };
-use coffer_core::template::{Fault, Subject, Template, TemplateLookup, WorkBudget};
+use coffer_core::template::{Fault, Template, TemplateData, TemplateLookup, WorkBudget};
 use coffer_core::{consul_kv, kv};
 use coffer_memory::Guarded;
 use coffer_os::entropy;
@@ -287,7 +287,7 @@ impl Manager {
                 inputs.iter().filter_map(|input| input.check_variables(&contents)).collect();
 
             for node in nodes {
-                let subject = Subject {
+                let data = TemplateData {
                     task,
                     facts: &facts,
                     node_id: node.id.as_str(),
@@ -298,7 +298,7 @@ impl Manager {
                 let work = WorkBudget::default();
                 let templates = inputs.iter().filter(|input| input.is_template);
                 failures.extend(
-                    templates.filter_map(|template| template.render(&inputs, &subject, &work)),
+                    templates.filter_map(|template| template.render(&inputs, &data, &work)),
                 );
             }
             failures
@@ -381,7 +381,7 @@ impl Input {
     fn render(
         &self,
         inputs: &[Self],
-        subject: &Subject<'_>,
+        data: &TemplateData<'_>,
         work: &WorkBudget,
     ) -> Option<RenderFailure> {
         let text = self.content.expose();
@@ -396,7 +396,7 @@ impl Input {
         };
 
         let rendered = Template::parse_within(text, work)
-            .and_then(|template| template.render(subject, Some(&mut look_up), work));
+            .and_then(|template| template.render(data, Some(&mut look_up), work));
 
         let end = if self.grant.class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         let mut missing_file = None;

@@ -7,8 +7,8 @@ mod trust;
 
 use coffer_core::access::{
     AccessRefusal, Approver, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange,
-    Invitation, Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SessionChange,
-    SessionOrigin, SubjectName, TokenDigest,
+    IdentityName, Invitation, Login, Names, Policy, PolicyChange, RefusalKind, Role, Session,
+    SessionChange, SessionOrigin, TokenDigest,
 };
 use coffer_core::cluster::ApiRoot;
 use coffer_core::id::{NodeId, ObjectId};
@@ -32,11 +32,11 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
     let identities =
         policy.identities().map(|identity| Record::Identity(encode_identity(identity)));
     let bindings = policy.bindings().map(|binding| Record::Binding(encode_binding(binding)));
-    let subjects = groups.chain(identities);
+    let names = groups.chain(identities);
     let requests =
         policy.requests().map(|request| Record::AccessRequest(requests::encode_request(request)));
     let index = (policy.index() != 0).then(|| Record::PolicyIndex(policy.index()));
-    subjects
+    names
         .chain(bindings)
         .chain(trust::snapshot_records(policy))
         .chain(requests)
@@ -45,7 +45,7 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
 }
 
 pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
-    let to_strings = |names: &[SubjectName]| names.iter().map(ToString::to_string).collect();
+    let to_strings = |names: &[IdentityName]| names.iter().map(ToString::to_string).collect();
     let step = match step {
         PolicyChange::Grant(binding) => Stored::Grant(encode_binding(binding)),
         PolicyChange::Revoke(binding) => Stored::Revoke(encode_binding(binding)),
@@ -105,7 +105,7 @@ pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, Code
         Stored::Grant(binding) => PolicyChange::Grant(decode_binding(binding)?),
         Stored::Revoke(binding) => PolicyChange::Revoke(decode_binding(binding)?),
         Stored::Identity(change) => PolicyChange::Identity(Box::new(IdentityChange {
-            name: decode_subject(&change.name)?,
+            name: decode_identity_name(&change.name)?,
             id: ObjectId::parse(&change.id)?,
             invite: code(change.invite)?,
             grant: change.grant.map(decode_binding).transpose()?,
@@ -121,11 +121,11 @@ pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, Code
                 .transpose()?,
         })),
         Stored::Group(change) => PolicyChange::Group {
-            name: decode_subject(&change.name)?,
-            add: decode_subjects(&change.add)?,
-            remove: decode_subjects(&change.remove)?,
+            name: decode_identity_name(&change.name)?,
+            add: decode_identity_names(&change.add)?,
+            remove: decode_identity_names(&change.remove)?,
         },
-        Stored::Remove(name) => PolicyChange::Remove(decode_subject(&name)?),
+        Stored::Remove(name) => PolicyChange::Remove(decode_identity_name(&name)?),
         Stored::Request(step) => PolicyChange::Request(requests::decode_step(step)?),
         Stored::Apply(stored::AccessBatch { index, steps }) => PolicyChange::Apply(Batch {
             index,
@@ -186,7 +186,7 @@ fn decode_batch_step(step: stored::BatchStep) -> Result<PolicyChange, CodecError
 
 fn encode_binding(binding: &Binding) -> stored::Binding {
     stored::Binding {
-        subject: binding.subject.to_string(),
+        identity: binding.identity.to_string(),
         role: binding.role.to_string(),
         names: binding.names.to_string(),
         until: encode_expiry(binding.until),
@@ -195,7 +195,7 @@ fn encode_binding(binding: &Binding) -> stored::Binding {
 
 pub(super) fn decode_binding(binding: stored::Binding) -> Result<Binding, CodecError> {
     Ok(Binding {
-        subject: decode_subject(&binding.subject)?,
+        identity: decode_identity_name(&binding.identity)?,
         role: Role::parse(&binding.role).map_err(|_| CodecError::Range { field: "role" })?,
         names: decode_names(&binding.names)?,
         until: decode_expiry(binding.until),
@@ -227,9 +227,9 @@ fn encode_identity(identity: &Identity) -> stored::Identity {
 pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, CodecError> {
     let mut decoded = Identity {
         id: ObjectId::parse(&identity.id)?,
-        name: decode_subject(&identity.name)?,
-        groups: decode_subjects(&identity.groups)?,
-        provider_groups: decode_subjects(&identity.provider_groups)?,
+        name: decode_identity_name(&identity.name)?,
+        groups: decode_identity_names(&identity.groups)?,
+        provider_groups: decode_identity_names(&identity.provider_groups)?,
         logins: identity.logins.into_iter().map(decode_login).collect::<Result<_, _>>()?,
         tokens: identity.tokens.into_iter().map(trust::decode_token).collect::<Result<_, _>>()?,
         sessions: Vec::new(),
@@ -294,7 +294,7 @@ fn decode_session(identity: &Identity, session: &stored::Session) -> Result<Sess
         origin,
         until,
         lease,
-        groups: decode_subjects(&session.groups)?,
+        groups: decode_identity_names(&session.groups)?,
         is_by_device_flow: session.is_by_device_flow,
     })
 }
@@ -368,8 +368,8 @@ pub(super) fn decode_refusal(refusal: stored::AccessRefusal) -> Result<AccessRef
         .ok_or(CodecError::Range { field: "refusal" })
 }
 
-pub(super) fn decode_subject(name: &str) -> Result<SubjectName, CodecError> {
-    SubjectName::parse(name).map_err(|_| CodecError::Range { field: "subject" })
+pub(super) fn decode_identity_name(name: &str) -> Result<IdentityName, CodecError> {
+    IdentityName::parse(name).map_err(|_| CodecError::Range { field: "identity" })
 }
 
 pub(super) fn decode_approver(text: &str) -> Result<Approver, CodecError> {
@@ -380,10 +380,10 @@ pub(super) fn decode_names(text: &str) -> Result<Names, CodecError> {
     Names::parse(text).map_err(|_| CodecError::Range { field: "names" })
 }
 
-pub(super) fn decode_subjects<T: FromIterator<SubjectName>>(
+pub(super) fn decode_identity_names<T: FromIterator<IdentityName>>(
     names: &[String],
 ) -> Result<T, CodecError> {
-    names.iter().map(|name| decode_subject(name)).collect()
+    names.iter().map(|name| decode_identity_name(name)).collect()
 }
 
 pub(super) fn decode_key(bytes: &[u8]) -> Result<KeyDigest, CodecError> {

@@ -217,7 +217,7 @@ fn encode_key(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
 }
 
 fn decode_key(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
-    let name = key.creator.as_deref().map(access::decode_subject).transpose()?;
+    let name = key.creator.as_deref().map(access::decode_identity_name).transpose()?;
     let id = key.creator_id.as_deref().map(ObjectId::parse).transpose()?;
     Ok(ExternalKey {
         id: ObjectId::parse(&key.id)?,
@@ -243,7 +243,7 @@ fn decode_key(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
                 "from",
                 key.from.iter().map(|text| Network::parse(text).ok()).collect(),
             )?,
-            authors: access::decode_subjects(&key.authors)?,
+            authors: access::decode_identity_names(&key.authors)?,
             team: key.team.as_deref().map(access::decode_names).transpose()?,
         },
         block: if key.is_revoked {

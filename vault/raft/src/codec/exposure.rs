@@ -283,7 +283,7 @@ fn decode_link(link: stored::Link) -> Result<(Link, Vec<Span>), CodecError> {
 fn encode_party(party: &Party) -> stored::Party {
     let kind = match party {
         Party::Anyone => party::Kind::Anyone(Blank {}),
-        Party::Subject(name) => party::Kind::Subject(name.to_string()),
+        Party::Identity(name) => party::Kind::Subject(name.to_string()),
         Party::Token(id) => party::Kind::Token(id.to_string()),
         Party::Node(id) => party::Kind::Node(id.to_string()),
         Party::Workload(workload) => party::Kind::Workload(stored::LinkedWorkload {
@@ -298,7 +298,7 @@ fn encode_party(party: &Party) -> stored::Party {
 fn decode_party(party: stored::Party) -> Result<Party, CodecError> {
     Ok(match required("party", party.kind)? {
         party::Kind::Anyone(_) => Party::Anyone,
-        party::Kind::Subject(name) => Party::Subject(decode_name(&name)?),
+        party::Kind::Subject(name) => Party::Identity(decode_name(&name)?),
         party::Kind::Token(id) => Party::Token(id.into()),
         party::Kind::Node(id) => Party::Node(NodeId::parse(&id)?),
         party::Kind::Workload(workload) => Party::Workload(Arc::new(Workload {

@@ -225,7 +225,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::Exposure(part) => exposure::restore(part, state.exposure())?,
         Record::Acme(part) => acme::restore(part, state.acme())?,
         Record::Mount(mount) => kv::restore_mount(mount, state)?,
-        Record::Group(name) => state.policy().put_group(access::decode_subject(&name)?),
+        Record::Group(name) => state.policy().put_group(access::decode_identity_name(&name)?),
         Record::Identity(identity) => {
             state.policy().put_identity(access::decode_identity(identity)?);
         }

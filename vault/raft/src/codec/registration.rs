@@ -45,7 +45,7 @@ pub(super) fn encode_record(record: &Registration) -> stored::Registration {
 
 pub(super) fn decode_record(record: stored::Registration) -> Result<Registration, CodecError> {
     let id = ObjectId::parse(&record.owner_id)?;
-    let name = access::decode_subject(&record.owner)?;
+    let name = access::decode_identity_name(&record.owner)?;
     Ok(Registration {
         serial: ObjectId::parse(&record.serial)?,
         owner: Owner { id, name },

@@ -121,7 +121,7 @@ pub(super) fn decode_rotation(stored: stored::SecretRotation) -> Result<Rotation
     Ok(Rotation {
         schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
         author: stored.author.as_deref().map(super::access::decode_approver).transpose()?,
-        set_by: super::access::decode_subjects(&stored.set_by)?,
+        set_by: super::access::decode_identity_names(&stored.set_by)?,
         paused_index: stored.paused_index,
         trusted_version: stored.trusted_version,
         kept_version: stored.kept_version,

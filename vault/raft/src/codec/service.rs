@@ -59,7 +59,7 @@ pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecE
             .map(Names::parse)
             .transpose()
             .map_err(|_| CodecError::Range { field: "team" })?,
-        authors: super::access::decode_subjects(&service.authors)?,
+        authors: super::access::decode_identity_names(&service.authors)?,
         approver: service.approvers.first().map(|text| decode_approver(text)).transpose()?,
         is_incomplete: service.is_incomplete,
         changed_by: service.changed_by.as_deref().map(decode_approver).transpose()?,

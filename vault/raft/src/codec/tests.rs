@@ -490,7 +490,7 @@ fn state_is_restored_from_snapshot_records() {
 
 #[test]
 fn snapshot_keeps_the_authors_of_removed_services() {
-    let authors = vec![coffer_core::access::SubjectName::parse("pat").unwrap()];
+    let authors = vec![coffer_core::access::IdentityName::parse("pat").unwrap()];
     let mut original = StateBuilder::default();
     original.workload().records.former_authors.insert("web".to_owned(), authors.clone());
     let mut restored = StateBuilder::default();

@@ -9,7 +9,7 @@ use coffer_proto::stored;
 use coffer_proto::stored::change_trash::Step;
 use coffer_proto::stored::command::Action as Stored;
 
-use super::access::decode_subject;
+use super::access::decode_identity_name;
 use super::new_value::{decode_new_object, encode_new_object};
 use super::object::{decode_versioned, encode_versioned};
 use super::{CodecError, required};
@@ -44,7 +44,7 @@ pub(super) fn decode_change(change: stored::ChangeTrash) -> Result<SecretAction,
         Step::Purge(_) => TrashStep::Purge,
         Step::Expire(_) => TrashStep::Expire,
         Step::MakeRoom(writer) if writer.is_empty() => TrashStep::MakeRoom(None),
-        Step::MakeRoom(writer) => TrashStep::MakeRoom(Some(decode_subject(&writer)?)),
+        Step::MakeRoom(writer) => TrashStep::MakeRoom(Some(decode_identity_name(&writer)?)),
     };
     let ids = change.ids.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
     Ok(SecretAction::Trash(TrashChange { ids, seen: change.seen, step }))

@@ -190,7 +190,10 @@ pub(super) fn restore(
                 .insert(ServiceId::parse(&service)?, ServiceRevision { changed, renewed });
         }
         Part::FormerAuthors(stored::FormerAuthors { requester, authors }) => {
-            workload.records.former_authors.insert(requester, access::decode_subjects(&authors)?);
+            workload
+                .records
+                .former_authors
+                .insert(requester, access::decode_identity_names(&authors)?);
         }
         Part::Holding(report) => {
             let loaded = report.loaded.as_deref().map(decode_serial).transpose()?;

@@ -28,7 +28,7 @@ pub(super) struct Selection {
 #[template(path = "access/person.html")]
 struct PersonPage {
     now: i64,
-    subject: v1::Subject,
+    identity: v1::Identity,
     /// Its own bindings, followed by those of its groups.
     bindings: Vec<v1::Binding>,
 }
@@ -40,11 +40,11 @@ pub(super) async fn show(
     let caller = Permissions::load(&cluster).await?.caller;
     let is_own = !name.is_empty() && caller.identity == name;
 
-    let subject = match find(&cluster, &name).await {
-        Ok(Some(subject)) => subject,
+    let identity = match find(&cluster, &name).await {
+        Ok(Some(identity)) => identity,
         // Everyone may see their own roles.
         Ok(None) | Err(_) if is_own => {
-            v1::Subject { name: name.clone(), groups: caller.groups, ..Default::default() }
+            v1::Identity { name: name.clone(), groups: caller.groups, ..Default::default() }
         }
         Ok(None) => {
             let text = "There is no such identity or group, or your roles do not cover it.";
@@ -56,24 +56,29 @@ pub(super) async fn show(
     let bindings = if is_own {
         caller.bindings
     } else {
-        let groups = subject.groups.iter().take(GROUPS_MAX).map(|group| find(&cluster, group));
+        let groups = identity.groups.iter().take(GROUPS_MAX).map(|group| find(&cluster, group));
         let inherited = try_join_all(groups).await?.into_iter().flatten();
-        subject.bindings.iter().cloned().chain(inherited.flat_map(|group| group.bindings)).collect()
+        identity
+            .bindings
+            .iter()
+            .cloned()
+            .chain(inherited.flat_map(|group| group.bindings))
+            .collect()
     };
 
-    Ok(Page::new(Section::Access, &name, &PersonPage { now: cluster.now(), subject, bindings }))
+    Ok(Page::new(Section::Access, &name, &PersonPage { now: cluster.now(), identity, bindings }))
 }
 
-async fn find(cluster: &Cluster, name: &str) -> Result<Option<v1::Subject>, ConsoleError> {
+async fn find(cluster: &Cluster, name: &str) -> Result<Option<v1::Identity>, ConsoleError> {
     // The list is sorted, and a name comes after its own prefix.
     let mut after = name.to_owned();
     after.pop();
     loop {
         let request = v1::ListAccessRequest { limit: PAGE_SIZE, after };
         let page = call!(cluster, AccessClient::list(request)).await?;
-        let subject = page.subjects.into_iter().find(|subject| subject.name == name);
-        if subject.is_some() || page.next.is_empty() || page.next.as_str() >= name {
-            return Ok(subject);
+        let identity = page.identities.into_iter().find(|identity| identity.name == name);
+        if identity.is_some() || page.next.is_empty() || page.next.as_str() >= name {
+            return Ok(identity);
         }
         after = page.next;
     }

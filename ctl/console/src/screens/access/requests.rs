@@ -113,16 +113,16 @@ pub(super) async fn review(
         verb: "write".to_owned(),
         kind: "access".to_owned(),
         name: request.binding.names.clone(),
-        subject: String::new(),
+        identity: String::new(),
     };
     let may_decide = call!(cluster, AccessClient::can_i(permission)).await?.allowed;
 
-    let is_requester = caller.identity == request.binding.subject;
+    let is_requester = caller.identity == request.binding.identity;
     let grant = (caller.is_root || caller.identity.is_empty()).then(|| {
-        let v1::Binding { subject, role, names, .. } = &request.binding;
-        let subject = quoted(subject);
+        let v1::Binding { identity, role, names, .. } = &request.binding;
+        let identity = quoted(identity);
         let names = quoted(names);
-        format!("coffer access grant {subject} {role} {names} --for {}", request.duration)
+        format!("coffer access grant {identity} {role} {names} --for {}", request.duration)
     });
 
     Ok(Page::new(

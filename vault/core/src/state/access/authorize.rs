@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use crate::access::{
-    Author, Caller, Credential, Kind, Login, Permissions, PolicyChange, RefusalKind,
-    RequiredPermission, SessionOrigin, SubjectName, Verb,
+    Author, Caller, Credential, IdentityName, Kind, Login, Permissions, PolicyChange, RefusalKind,
+    RequiredPermission, SessionOrigin, Verb,
 };
 use crate::audit::attribution::Attribution;
 use crate::cluster::backups::BackupChange;
@@ -65,9 +65,9 @@ impl Permissions {
     pub(in crate::state) fn author(
         &self,
         actor: &Actor,
-        sponsors: Arc<[SubjectName]>,
+        sponsors: Arc<[IdentityName]>,
     ) -> Option<Author> {
-        let name = SubjectName::parse(self.subjects().next()?).ok()?;
+        let name = IdentityName::parse(self.names().next()?).ok()?;
         let credential = match self.session().map(|session| &session.origin) {
             Some(SessionOrigin::SshKey(key)) => Some(Credential::Login(Login::SshKey(*key))),
             Some(SessionOrigin::Jwt(login)) => Some(Credential::Login(Login::Jwt(login.clone()))),
@@ -220,7 +220,7 @@ impl State {
         &self,
         permissions: &Permissions,
         action: &Action,
-    ) -> Arc<[SubjectName]> {
+    ) -> Arc<[IdentityName]> {
         // Values and certificates record no sponsors, and are written too often to look them up.
         let is_frequent = matches!(action, Action::Secret(_) | Action::Cert(_))
             && !matches!(action, Action::Secret(SecretAction::Rotation(_)));

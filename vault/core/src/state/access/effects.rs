@@ -1,9 +1,9 @@
-//! Computes which subjects gain or lose which permissions between the current policy and a proposed one.
+//! Computes which identities gain or lose which permissions between the current policy and a proposed one.
 //! The result is only displayed and is never used for authorization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::access::{Binding, FOREVER, Kind, Names, Permissions, Policy, SubjectName, Verb};
+use crate::access::{Binding, FOREVER, IdentityName, Kind, Names, Permissions, Policy, Verb};
 use crate::name::{Folded, Named};
 use crate::state::State;
 use crate::state::table::Table;
@@ -18,7 +18,7 @@ const PAIRS_MAX: usize = 1_000_000;
 /// The maximum number of affected objects that are counted for each change in permissions.
 const COUNTED_MAX: usize = 1_000;
 /// The maximum number of identities, and of objects, that each effect lists by name.
-const SUBJECTS_NAMED: usize = 20;
+const IDENTITIES_NAMED: usize = 20;
 const OBJECTS_NAMED: usize = 5;
 
 /// A set of permissions that is gained or lost on the objects that match a name pattern.
@@ -46,12 +46,12 @@ pub struct Sample {
     pub is_truncated: bool,
 }
 
-/// A change in permissions, with the subjects and objects that it affects.
+/// A change in permissions, with the identities and objects that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
     pub change: PermissionChange,
     /// The affected identities and built-in groups.
-    pub subjects: Sample,
+    pub identities: Sample,
     /// The affected objects. `None` if this kind of permission does not apply to named objects, or if
     /// the user who views the result may not see all of them.
     pub objects: Option<Sample>,
@@ -66,21 +66,21 @@ pub struct Effects {
 }
 
 impl State {
-    /// Returns the permissions that these subjects would gain and lose under the policy `next`.
+    /// Returns the permissions that these identities would gain and lose under the policy `next`.
     /// Suspended identities are treated as active.
     pub fn effects<'a>(
         &self,
         next: &Policy,
-        subjects: impl IntoIterator<Item = &'a SubjectName>,
+        identities: impl IntoIterator<Item = &'a IdentityName>,
         reader: &Permissions,
         now: Timestamp,
     ) -> Effects {
-        let mut by_change = BTreeMap::<PermissionChange, BTreeSet<&SubjectName>>::new();
+        let mut by_change = BTreeMap::<PermissionChange, BTreeSet<&IdentityName>>::new();
         let mut pairs = 0_usize;
 
-        for subject in subjects {
-            let before = active_bindings(&self.policy, subject, now);
-            let after = active_bindings(next, subject, now);
+        for identity in identities {
+            let before = active_bindings(&self.policy, identity, now);
+            let after = active_bindings(next, identity, now);
             let comparisons = if before == after { 1 } else { after.len().max(1) };
             pairs = pairs.saturating_add(before.len().max(1).saturating_mul(comparisons));
             if pairs > PAIRS_MAX {
@@ -93,15 +93,15 @@ impl State {
             for change in permissions_difference(&after, &before, true)
                 .chain(permissions_difference(&before, &after, false))
             {
-                by_change.entry(change).or_default().insert(subject);
+                by_change.entry(change).or_default().insert(identity);
             }
         }
 
         let is_truncated = pairs > PAIRS_MAX || by_change.len() > EFFECTS_MAX;
-        let listed = by_change.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
-            let first = subjects.iter().take(SUBJECTS_NAMED).map(ToString::to_string).collect();
-            let subjects = Sample { first, count: subjects.len(), is_truncated: false };
-            Effect { objects: self.affected_objects(&change, reader), subjects, change }
+        let listed = by_change.into_iter().take(EFFECTS_MAX).map(|(change, identities)| {
+            let first = identities.iter().take(IDENTITIES_NAMED).map(ToString::to_string).collect();
+            let identities = Sample { first, count: identities.len(), is_truncated: false };
+            Effect { objects: self.affected_objects(&change, reader), identities, change }
         });
         Effects { listed: listed.collect(), is_truncated }
     }
@@ -127,14 +127,15 @@ fn sample<T: Named>(table: &Table<T>, change: &PermissionChange) -> Sample {
     Sample { first, count: counted.len(), is_truncated: covered.next().is_some() }
 }
 
-/// Returns the bindings of a subject and its groups. Each binding's expiry is capped at the time
+/// Returns the bindings of an identity and its groups. Each binding's expiry is capped at the time
 /// when the identity itself expires.
-fn active_bindings(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
-    let identity = policy.identity(subject.as_str());
+fn active_bindings(policy: &Policy, identity_name: &IdentityName, now: Timestamp) -> Vec<Binding> {
+    let identity = policy.identity(identity_name.as_str());
     let end = identity.map_or(FOREVER, |identity| identity.until);
-    let subjects =
-        [subject].into_iter().chain(identity.into_iter().flat_map(|identity| &identity.groups));
-    let bindings = subjects.flat_map(|name| policy.bindings_of(name.as_str()));
+    let identities = [identity_name]
+        .into_iter()
+        .chain(identity.into_iter().flat_map(|identity| &identity.groups));
+    let bindings = identities.flat_map(|name| policy.bindings_of(name.as_str()));
     let capped =
         bindings.map(|binding| Binding { until: binding.until.min(end), ..binding.clone() });
     capped.filter(|binding| now < binding.until).collect()

@@ -3,7 +3,7 @@
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 
-use crate::access::{Author, Credential, Delegation, SubjectName};
+use crate::access::{Author, Credential, Delegation, IdentityName};
 use crate::acme::KeyBlock;
 use crate::id::{ObjectId, ServiceId, TokenId};
 use crate::state::State;
@@ -28,7 +28,7 @@ pub(in crate::state) struct Leftover {
 pub(in crate::state) enum Creation {
     Service(ServiceId),
     Schedule(ObjectId),
-    Delegation(SubjectName, Delegation),
+    Delegation(IdentityName, Delegation),
     JoinToken(TokenId),
     AcmeKey(ObjectId),
 }
@@ -49,7 +49,7 @@ impl Leftover {
 impl State {
     /// Returns the leftovers of an identity, which may have been removed. They include what others
     /// did with access that it gave them.
-    pub(in crate::state) fn leftovers(&self, name: &SubjectName, now: Timestamp) -> Vec<Leftover> {
+    pub(in crate::state) fn leftovers(&self, name: &IdentityName, now: Timestamp) -> Vec<Leftover> {
         let is_match = |author: &Author| author.names().any(|other| other == name);
         let by_or_through = format!("by {name}, or by someone with access from {name}");
         let mut leftovers = Vec::new();
@@ -80,9 +80,9 @@ impl State {
                 });
             }
         }
-        for (subject, delegation, author) in self.policy.authors() {
-            if is_match(author) && self.policy.delegation_expiry(subject, delegation) > Some(now) {
-                leftovers.push(describe_delegation(subject, delegation, author));
+        for (identity, delegation, author) in self.policy.authors() {
+            if is_match(author) && self.policy.delegation_expiry(identity, delegation) > Some(now) {
+                leftovers.push(describe_delegation(identity, delegation, author));
             }
         }
         for token in self.tokens.iter() {
@@ -106,25 +106,25 @@ impl State {
 }
 
 fn describe_delegation(
-    subject: &SubjectName,
+    identity: &IdentityName,
     delegation: &Delegation,
     author: &Author,
 ) -> Leftover {
-    let word = quoted(subject);
+    let word = quoted(identity);
     let (key, item, arguments) = match delegation {
         Delegation::Binding(role, names) => (
-            format!("binding:{subject}:{role}:{names}"),
-            format!("binding of {subject} as {role} over {names}"),
+            format!("binding:{identity}:{role}:{names}"),
+            format!("binding of {identity} as {role} over {names}"),
             format!("revoke {word} {role} {}", quoted(names)),
         ),
         Delegation::Reinstatement => (
-            format!("reinstatement:{subject}"),
-            format!("reinstatement of {subject}"),
+            format!("reinstatement:{identity}"),
+            format!("reinstatement of {identity}"),
             format!("suspend {word}"),
         ),
         Delegation::Group(group) => (
-            format!("member:{group}:{subject}"),
-            format!("membership of {subject} in {group}"),
+            format!("member:{group}:{identity}"),
+            format!("membership of {identity} in {group}"),
             format!("group rm {group} {word}"),
         ),
         Delegation::Credential(credential) => {
@@ -134,20 +134,20 @@ fn describe_delegation(
                     let id =
                         HEXLOWER.encode(digest(&SHA256, login.to_string().as_bytes()).as_ref());
                     (
-                        format!("login:{subject}:{id:.16}"),
+                        format!("login:{identity}:{id:.16}"),
                         format!("update {word} --rm-login {}", quoted(login)),
                     )
                 }
                 Credential::Invitation(_) | Credential::Session(_) => {
-                    (format!("invitation:{subject}"), format!("suspend {word}"))
+                    (format!("invitation:{identity}"), format!("suspend {word}"))
                 }
             };
-            (key, format!("{credential} of {subject}"), arguments)
+            (key, format!("{credential} of {identity}"), arguments)
         }
     };
     let scope = if let Delegation::Binding(_, names) = delegation { names.as_str() } else { "*" };
     Leftover {
-        creation: Creation::Delegation(subject.clone(), delegation.clone()),
+        creation: Creation::Delegation(identity.clone(), delegation.clone()),
         key,
         scope: scope.to_owned(),
         description: match &author.credential {

@@ -6,9 +6,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use crate::access::{
-    AccessRefusal, Batch, Binding, Declaration, FOREVER, Fact, Identity, IdentityChange, Issuer,
-    IssuerFact, Kind, Login, Names, Permissions, Policy, PolicyChange, PolicyFile, RefusalKind,
-    RequiredPermission, SubjectName, UserLine, Verb,
+    AccessRefusal, Batch, Binding, Declaration, FOREVER, Fact, Identity, IdentityChange,
+    IdentityName, Issuer, IssuerFact, Kind, Login, Names, Permissions, Policy, PolicyChange,
+    PolicyFile, RefusalKind, RequiredPermission, UserLine, Verb,
 };
 use crate::id::{NodeId, ObjectId};
 use crate::limits::{PLAN_BYTES_MAX, PLAN_CHANGES_MAX, TASK_USERS_FIRST};
@@ -126,15 +126,15 @@ impl State {
             return Err(too_large(changes.len()));
         }
 
-        let built_in = SubjectName::built_in();
+        let built_in = IdentityName::built_in();
         let identities =
             self.policy.identities().chain(next.identities()).map(|identity| &identity.name);
-        let subjects: BTreeSet<_> = identities
+        let names: BTreeSet<_> = identities
             .chain(&built_in)
             .chain(self.policy.provider_groups())
             .chain(next.provider_groups())
             .collect();
-        let effects = self.effects(&next, subjects, &permissions, now);
+        let effects = self.effects(&next, names, &permissions, now);
 
         notes.extend(
             differences.iter().filter_map(|difference| self.login_warning(difference, &next, now)),
@@ -260,7 +260,7 @@ impl State {
         now: Timestamp,
     ) -> Option<String> {
         if let Some((issuer, declaration)) = fact.issuer().zip(*declaration) {
-            let users = self.policy.subjects_of_issuer(&issuer.name).len();
+            let users = self.policy.names_of_issuer(&issuer.name).len();
             return (users > 0).then(|| format!(
                 "Line {} changes who can log in through {}, which {users} identities or groups use.",
                 declaration.line, issuer.name
@@ -270,7 +270,7 @@ impl State {
         let (Fact::Login(name, _), Some(declaration)) = (fact, declaration) else { return None };
         self.policy.identity(name.as_str())?;
 
-        let permissions = next.permissions_of_subject(name, now);
+        let permissions = next.permissions_of_name(name, now);
         let mut roles: Vec<_> = permissions
             .bindings()
             .map(|binding| format!("{} over {}", binding.role, binding.names))
@@ -341,7 +341,7 @@ impl State {
             .cloned();
         let mut facts: BTreeMap<_, _> = bindings
             .map(|binding| {
-                (Fact::Grant(binding.subject, binding.role, binding.names), binding.until)
+                (Fact::Grant(binding.identity, binding.role, binding.names), binding.until)
             })
             .collect();
         if !scope.is_empty() {
@@ -391,8 +391,8 @@ impl State {
                 format!("login {name} user {}:{uid}", self.host_reference(*node))
             }
             Fact::Login(name, Login::Jwt(login)) => format!("login {name} {login}"),
-            Fact::Grant(subject, role, names) => {
-                format!("grant {subject} {role} {}", names.to_quoted_word())
+            Fact::Grant(identity, role, names) => {
+                format!("grant {identity} {role} {}", names.to_quoted_word())
             }
         };
         if until == FOREVER { line } else { format!("{line} until {}", until.to_second()) }
@@ -448,11 +448,11 @@ fn to_policy_change((fact, _, declaration): &Difference, id: ObjectId) -> Policy
         (Fact::Login(name, login), false) => {
             step(IdentityChange { remove_login: Some(login), ..identity(name) })
         }
-        (Fact::Grant(subject, role, names), true) => {
-            PolicyChange::Grant(Binding { subject, role, names, until })
+        (Fact::Grant(identity_name, role, names), true) => {
+            PolicyChange::Grant(Binding { identity: identity_name, role, names, until })
         }
-        (Fact::Grant(subject, role, names), false) => {
-            PolicyChange::Revoke(Binding { subject, role, names, until })
+        (Fact::Grant(identity_name, role, names), false) => {
+            PolicyChange::Revoke(Binding { identity: identity_name, role, names, until })
         }
     }
 }

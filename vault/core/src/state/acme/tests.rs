@@ -4,7 +4,7 @@ use coffer_pki::acme::{AccountKey, Algorithm, Identifier, NewOrder, Nonce, Probl
 use coffer_pki::workload::{Name, Serial};
 
 use super::*;
-use crate::access::{Binding, FOREVER, Identity, Names, Role, SubjectName};
+use crate::access::{Binding, FOREVER, Identity, IdentityName, Names, Role};
 use crate::acme::limits::{IDLE_ACCOUNT_SECS, ORDER_SECS};
 use crate::acme::{Creator, KeyOrigin, KeySpec, SpentNonces};
 use crate::cluster::hold::TimeChange;
@@ -49,12 +49,12 @@ impl Fixture {
     }
 
     fn user(&mut self, name: &str, n: u64) -> Creator {
-        let name = SubjectName::parse(name).unwrap();
+        let name = IdentityName::parse(name).unwrap();
         let policy = Arc::make_mut(&mut self.0.policy);
         policy.put_identity(Identity::new(id(n), name.clone()));
-        let subject = name.clone();
+        let identity = name.clone();
         policy.put_binding(Binding {
-            subject,
+            identity,
             role: Role::Deployer,
             names: Names::all(),
             until: FOREVER,

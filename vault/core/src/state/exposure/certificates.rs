@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Entry;
 use super::reach::{Reach, Route};
-use crate::access::SubjectName;
+use crate::access::IdentityName;
 use crate::exposure::{Case, Item, ItemKind, Reason, Subject};
 use crate::id::ServiceId;
 use crate::state::State;
@@ -19,7 +19,7 @@ const CLOCK_TOLERANCE_SECS: u64 = 60;
 struct Search<'a> {
     state: &'a State,
     subject: &'a Subject,
-    names: BTreeSet<SubjectName>,
+    names: BTreeSet<IdentityName>,
     reach: &'a Reach,
     workloads: BTreeMap<Option<ServiceId>, &'a Route>,
     case: Option<&'a Case>,
@@ -90,7 +90,7 @@ impl Search<'_> {
                 route.map(|route| Arc::clone(&route.reason)).or_else(removed)
             }
             (Requester::User | Requester::Acme { .. }, _) => {
-                let name = SubjectName::parse(requester.strip_prefix("user ")?).ok()?;
+                let name = IdentityName::parse(requester.strip_prefix("user ")?).ok()?;
                 let is_exposed = self
                     .reach
                     .routes_to(&name)

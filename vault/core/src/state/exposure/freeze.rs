@@ -7,8 +7,8 @@ use super::history::{author_link, delegation_links};
 use super::invalid;
 use super::reach::Reach;
 use crate::access::{
-    Author, Binding, Credential, Delegation, FOREVER, IdentityChange, Kind, Policy, PolicyChange,
-    RequiredPermission, SubjectName, Verb, add_authors,
+    Author, Binding, Credential, Delegation, FOREVER, IdentityChange, IdentityName, Kind, Policy,
+    PolicyChange, RequiredPermission, Verb, add_authors,
 };
 use crate::acme::{ExternalKey, KeyBlock};
 use crate::exposure::{Case, Freeze, Item, Subject, Target};
@@ -140,8 +140,7 @@ impl State {
         let mut changes = Vec::new();
         match subject {
             Subject::Identity(name)
-                if self.policy.has_subject(name)
-                    && self.policy.identity(name.as_str()).is_none() =>
+                if self.policy.has_name(name) && self.policy.identity(name.as_str()).is_none() =>
             {
                 return Err(invalid(format!(
                     "{name} is a group, which cannot be suspended. Open a case for each member"
@@ -286,10 +285,10 @@ impl State {
             Creation::Schedule(id) => {
                 Action::Secret(SecretAction::Rotation(Box::new(self.rescheduling(id)?)))
             }
-            Creation::Delegation(subject, delegation) => {
-                let until = self.policy.delegation_expiry(&subject, &delegation)?;
+            Creation::Delegation(identity, delegation) => {
+                let until = self.policy.delegation_expiry(&identity, &delegation)?;
                 let Delegation::Binding(role, names) = delegation else { return None };
-                Action::Access(PolicyChange::Grant(Binding { subject, role, names, until }))
+                Action::Access(PolicyChange::Grant(Binding { identity, role, names, until }))
             }
             Creation::JoinToken(_) | Creation::AcmeKey(_) => return None,
         })
@@ -393,7 +392,7 @@ impl State {
         Ok(())
     }
 
-    fn adopt_delegation(&mut self, stamp: &Stamp, holder: &SubjectName, delegation: &Delegation) {
+    fn adopt_delegation(&mut self, stamp: &Stamp, holder: &IdentityName, delegation: &Delegation) {
         let mut next = Policy::clone(&self.policy);
         next.set_author(holder, delegation.clone(), stamp.caller.as_ref());
         next.set_index(self.index);

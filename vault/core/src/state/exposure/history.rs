@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::variables::variable_sources;
 use crate::access::{
-    self, Author, Delegation, FOREVER, Kind, Login, Names, Policy, SubjectName, Verb,
+    self, Author, Delegation, FOREVER, IdentityName, Kind, Login, Names, Policy, Verb,
 };
 use crate::exposure::{Link, Party, RemovedNode, RestoreGap, Span, Target, Workload};
 use crate::id::{NodeId, ServiceId};
@@ -35,9 +35,9 @@ impl State {
         let before = std::mem::replace(&mut self.policy, Arc::new(next));
         let mut old = LinkSet::new();
         let mut new = LinkSet::new();
-        for name in self.policy.changed_subjects(&before) {
-            old.extend(subject_links(&before, &name));
-            new.extend(subject_links(&self.policy, &name));
+        for name in self.policy.changed_names(&before) {
+            old.extend(identity_links(&before, &name));
+            new.extend(identity_links(&self.policy, &name));
         }
         self.replace_links(&old, new);
     }
@@ -111,10 +111,10 @@ impl State {
     /// Derives every link again, after a change that affects the whole cluster.
     pub(in crate::state) fn track_everything(&mut self) {
         let identities = self.policy.identities().map(|identity| &identity.name);
-        let bound = self.policy.bindings().map(|binding| &binding.subject);
-        let subjects: BTreeSet<_> = identities.chain(bound).collect();
+        let bound = self.policy.bindings().map(|binding| &binding.identity);
+        let names: BTreeSet<_> = identities.chain(bound).collect();
         let mut new: LinkSet =
-            subjects.into_iter().flat_map(|name| subject_links(&self.policy, name)).collect();
+            names.into_iter().flat_map(|name| identity_links(&self.policy, name)).collect();
         for service in self.services.iter() {
             new.extend(self.service_links(service).into_iter().chain(self.placements(service)));
         }
@@ -229,29 +229,29 @@ impl State {
     }
 }
 
-pub(super) fn author_link(author: &SubjectName, service: &Service) -> Link {
-    (Party::Subject(author.clone()), Target::Created(party_of(service)))
+pub(super) fn author_link(author: &IdentityName, service: &Service) -> Link {
+    (Party::Identity(author.clone()), Target::Created(party_of(service)))
 }
 
 /// Returns the links from a delegation's author, and from those who gave the author its access.
 pub(super) fn delegation_links(
-    holder: &SubjectName,
+    holder: &IdentityName,
     delegation: &Delegation,
     author: &Author,
 ) -> Vec<Link> {
     let gift = |target| Target::Gift(holder.clone(), Box::new(target));
     let target = match delegation {
-        Delegation::Credential(_) => Target::Created(Party::Subject(holder.clone())),
+        Delegation::Credential(_) => Target::Created(Party::Identity(holder.clone())),
         Delegation::Binding(role, names)
             if is_tracked(*role) || role.allows(Verb::Use, Kind::Cert) =>
         {
             gift(Target::Names(names.clone(), Some(*role)))
         }
         Delegation::Binding(..) => return Vec::new(),
-        Delegation::Group(group) => gift(Target::Through(Party::Subject(group.clone()))),
-        Delegation::Reinstatement => gift(Target::Through(Party::Subject(holder.clone()))),
+        Delegation::Group(group) => gift(Target::Through(Party::Identity(group.clone()))),
+        Delegation::Reinstatement => gift(Target::Through(Party::Identity(holder.clone()))),
     };
-    author.names().map(|name| (Party::Subject(name.clone()), target.clone())).collect()
+    author.names().map(|name| (Party::Identity(name.clone()), target.clone())).collect()
 }
 
 /// Returns whether a role leads to secrets, directly or by adding workers.
@@ -272,7 +272,7 @@ fn stores_everything(node: &Node) -> bool {
 }
 
 /// Returns the links of an identity or group, and those of whoever can log in as it.
-fn subject_links(policy: &Policy, name: &SubjectName) -> LinkSet {
+fn identity_links(policy: &Policy, name: &IdentityName) -> LinkSet {
     let identity = policy.identity(name.as_str());
     let mut links = LinkSet::new();
     if identity.is_some_and(|identity| identity.is_suspended) {
@@ -285,7 +285,7 @@ fn subject_links(policy: &Policy, name: &SubjectName) -> LinkSet {
         *latest = until.min(expiry).max(*latest);
     };
 
-    let party = Party::Subject(name.clone());
+    let party = Party::Identity(name.clone());
     // Every role that writes secrets also reads them, so this covers the values that it wrote.
     for binding in policy.bindings_of(name.as_str()) {
         if binding.role.obtains_secrets() || binding.allows(Verb::Write, Kind::Node, "") {
@@ -301,7 +301,7 @@ fn subject_links(policy: &Policy, name: &SubjectName) -> LinkSet {
     }
 
     let Some(identity) = identity else { return links };
-    let [socket_group, _] = SubjectName::built_in();
+    let [socket_group, _] = IdentityName::built_in();
     let is_local = identity.logins.iter().any(|login| matches!(login, Login::User(..)));
     let lasting = identity.groups.iter().chain(is_local.then_some(&socket_group));
     let from_provider = identity
@@ -309,7 +309,7 @@ fn subject_links(policy: &Policy, name: &SubjectName) -> LinkSet {
         .iter()
         .flat_map(|session| session.groups.iter().map(|group| (group, session.until)));
     for (group, until) in lasting.map(|group| (group, FOREVER)).chain(from_provider) {
-        add(&party, Target::Through(Party::Subject(group.clone())), until);
+        add(&party, Target::Through(Party::Identity(group.clone())), until);
     }
 
     for token in &identity.tokens {

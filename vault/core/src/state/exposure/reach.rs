@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::history::is_tracked;
-use crate::access::{Kind, Names, Role, SubjectName, Verb};
+use crate::access::{IdentityName, Kind, Names, Role, Verb};
 use crate::exposure::{Link, Links, Party, Reason, Sighting, Span, Subject, Target, Workload};
 use crate::id::{ObjectId, ServiceId};
 use crate::limits::LINK_SPANS_MAX;
@@ -30,7 +30,7 @@ pub(super) struct Reach {
     secret_permissions: Vec<(Names, Span)>,
     gap: Option<Route>,
     /// The periods in which others had a binding or membership that it gave, and no one adopted.
-    gifts: BTreeMap<SubjectName, Vec<Route>>,
+    gifts: BTreeMap<IdentityName, Vec<Route>>,
     /// Its last route as a manager, or as an admin over `*`.
     pub(super) cluster: Option<Route>,
     /// Its last route to every secret, which is part of the permission to add workers.
@@ -51,7 +51,7 @@ impl State {
     pub(super) fn reach_without_grants(&self, subject: &Subject, since: Timestamp) -> Reach {
         let mut reach = Reach::default();
         let party = match subject {
-            Subject::Identity(name) => Party::Subject(name.clone()),
+            Subject::Identity(name) => Party::Identity(name.clone()),
             Subject::Token(id, _) => Party::Token(Arc::clone(id)),
             Subject::Node(id) => Party::Node(*id),
             Subject::Version(id, number) => {
@@ -64,7 +64,7 @@ impl State {
         let start = Route { span: Span::since(since), reason: Arc::default() };
         let mut queue = VecDeque::from([(party, start.clone()), (Party::Anyone, start.clone())]);
         if let Subject::Identity(name) = subject {
-            for alias in self.policy.aliases(name).into_iter().map(Party::Subject) {
+            for alias in self.policy.aliases(name).into_iter().map(Party::Identity) {
                 queue.push_back((alias.clone(), start.toward(start.span, "as", &alias)));
             }
         }
@@ -114,7 +114,7 @@ impl Reach {
                 Target::Through(to) => {
                     let verb = match party {
                         Party::Token(_) => "as",
-                        Party::Subject(_) => "in group",
+                        Party::Identity(_) => "in group",
                         Party::Node(_) | Party::Anyone | Party::Workload(_) => "had",
                     };
                     next.push((to.clone(), route.toward(span, verb, to)));
@@ -137,7 +137,7 @@ impl Reach {
     /// another name. Returns the party that it leads to.
     fn add_gift(
         &mut self,
-        holder: &SubjectName,
+        holder: &IdentityName,
         gift: &Target,
         route: &Route,
         span: Span,
@@ -302,11 +302,11 @@ impl Reach {
         self.gap.is_some()
     }
 
-    pub(super) fn routes_to(&self, name: &SubjectName) -> &[Route] {
-        self.parties.get(&Party::Subject(name.clone())).map_or(&[], Vec::as_slice)
+    pub(super) fn routes_to(&self, name: &IdentityName) -> &[Route] {
+        self.parties.get(&Party::Identity(name.clone())).map_or(&[], Vec::as_slice)
     }
 
-    pub(super) fn gifts_to(&self, name: &SubjectName) -> &[Route] {
+    pub(super) fn gifts_to(&self, name: &IdentityName) -> &[Route] {
         self.gifts.get(name).map_or(&[], Vec::as_slice)
     }
 
@@ -357,7 +357,7 @@ impl Route {
                     self.then(span, &step, Some((Kind::Service, team)))
                 }
             },
-            Party::Subject(name) => self.then(span, &format!("{verb} {name}"), None),
+            Party::Identity(name) => self.then(span, &format!("{verb} {name}"), None),
             Party::Anyone | Party::Token(_) | Party::Node(_) => Self { span, ..self.clone() },
         }
     }

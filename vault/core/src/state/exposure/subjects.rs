@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Report, invalid};
-use crate::access::{Kind, Permissions, RefusalKind, SubjectName, TokenDigest, Verb};
+use crate::access::{IdentityName, Kind, Permissions, RefusalKind, TokenDigest, Verb};
 use crate::exposure::{Party, Subject};
 use crate::id::NodeId;
 use crate::secret::{Class, VersionRef};
@@ -49,7 +49,7 @@ impl Permissions {
         if ["", "identity"].contains(&kind) && may_see_people.is_ok() {
             // An identity may have existed only between a backup and its restore.
             let is_assumed = typed.is_some() && state.exposure.gap.is_some();
-            let name = SubjectName::parse(name).ok();
+            let name = IdentityName::parse(name).ok();
             found.extend(
                 name.filter(|name| is_assumed || state.remembers(name)).map(Subject::Identity),
             );
@@ -125,7 +125,7 @@ impl State {
     }
 
     /// Returns the identities that a subject has acted as.
-    pub fn names_of(&self, subject: &Subject) -> BTreeSet<SubjectName> {
+    pub fn names_of(&self, subject: &Subject) -> BTreeSet<IdentityName> {
         match subject {
             Subject::Identity(name) => self.policy.aliases(name),
             Subject::Token(_, owner) => BTreeSet::from([owner.clone()]),
@@ -138,7 +138,7 @@ impl State {
         !self.cuts(subject, now).is_empty()
     }
 
-    fn identity_cuts(&self, title: &SubjectName, now: Timestamp) -> Vec<String> {
+    fn identity_cuts(&self, title: &IdentityName, now: Timestamp) -> Vec<String> {
         let mut cuts = Vec::new();
         for name in self.policy.aliases(title) {
             let identity = self.policy.identity(name.as_str());
@@ -174,7 +174,7 @@ impl State {
         self.nodes.contains(&id) || self.restore.is_dormant(id)
     }
 
-    pub(super) fn token_digest(&self, owner: &SubjectName, id: &str) -> Option<TokenDigest> {
+    pub(super) fn token_digest(&self, owner: &IdentityName, id: &str) -> Option<TokenDigest> {
         let tokens = &self.policy.identity(owner.as_str())?.tokens;
         tokens.iter().map(|token| token.digest).find(|digest| digest.to_string() == id)
     }
@@ -202,19 +202,19 @@ impl State {
         }
     }
 
-    fn remembers(&self, name: &SubjectName) -> bool {
+    fn remembers(&self, name: &IdentityName) -> bool {
         let owner = format!("user {name}");
-        self.policy.has_subject(name)
+        self.policy.has_name(name)
             || self.policy.former_logins().any(|(_, former)| former.owners.contains(name))
-            || self.exposure.links.of(&Party::Subject(name.clone())).next().is_some()
+            || self.exposure.links.of(&Party::Identity(name.clone())).next().is_some()
             || self.exposure.case_of(&Subject::Identity(name.clone())).is_some()
             || self.workload.records.after(None).any(|record| record.request.owner == owner)
             || !self.leftovers(name, self.clock).is_empty()
     }
 
-    fn token_identity(&self, id: &str) -> Option<SubjectName> {
+    fn token_identity(&self, id: &str) -> Option<IdentityName> {
         let party = Party::Token(id.into());
         let ((_, target), _) = self.exposure.links.of(&party).next()?;
-        if let Party::Subject(name) = target.party()? { Some(name.clone()) } else { None }
+        if let Party::Identity(name) = target.party()? { Some(name.clone()) } else { None }
     }
 }

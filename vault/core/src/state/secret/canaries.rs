@@ -88,7 +88,7 @@ impl State {
         self.canary_authors.iter().map(|(id, author)| (*id, author))
     }
 
-    /// Returns the subject that started an object's canary, if that subject has since lost write
+    /// Returns the identity that started an object's canary, if that identity has since lost write
     /// access to the object.
     pub(crate) fn revoked_canary_author(
         &self,

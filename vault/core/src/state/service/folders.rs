@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::expansion::{Expansion, FolderProblem, Omission, delivered_forms};
 use crate::access::{FOREVER, Kind, Permissions, RefusalKind, RequiredPermission, Verb};
-use crate::environment::{Environment, SUBSCRIBERS_MAX, Folder, STAGE};
+use crate::environment::{Environment, Folder, STAGE, SUBSCRIBERS_MAX};
 use crate::id::{ObjectId, ServiceId};
 use crate::name::Folded;
 use crate::secret::Meta;
@@ -146,7 +146,8 @@ impl Permissions {
                 .map(str::to_owned)
                 .collect();
             let list = truncated_list(&lost, NAMES_SHOWN);
-            (!lost.is_empty()).then(|| format!("the programs that use {subscriber} will lose {list}"))
+            (!lost.is_empty())
+                .then(|| format!("the programs that use {subscriber} will lose {list}"))
         });
         warnings.take(NOTICES_MAX).collect()
     }

@@ -23,8 +23,8 @@ use coffer_pki::ssh::Fingerprint;
 
 use super::*;
 use crate::access::{
-    Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, Permissions,
-    PolicyChange, RefusalKind, Role as Bound, SubjectName, Verb,
+    Binding, Caller, CodeDigest, FOREVER, IdentityChange, IdentityName, Kind as Of, Names,
+    Permissions, PolicyChange, RefusalKind, Role as Bound, Verb,
 };
 use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::id::TokenId;
@@ -43,8 +43,8 @@ struct World {
     now: Timestamp,
 }
 
-fn subject(name: &str) -> SubjectName {
-    SubjectName::parse(name).unwrap()
+fn name_of(name: &str) -> IdentityName {
+    IdentityName::parse(name).unwrap()
 }
 
 /// Parses a binding such as `alice admin shop-*`.
@@ -52,7 +52,7 @@ fn binding(text: &str, until: Timestamp) -> Binding {
     let [name, role, names] = text.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
     let role = Bound::parse(role).unwrap();
     let names = Names::parse(names).unwrap();
-    Binding { subject: subject(name), role, names, until }
+    Binding { identity: name_of(name), role, names, until }
 }
 
 /// Derives bytes for a digest or ID from a name, so that tests only need to deal in names.
@@ -73,7 +73,7 @@ fn actor(session: &str) -> Actor {
 }
 
 fn change(name: &str, fill: impl FnOnce(&mut IdentityChange)) -> Action {
-    let mut change = IdentityChange::new(subject(name), id_of(name));
+    let mut change = IdentityChange::new(name_of(name), id_of(name));
     fill(&mut change);
     Action::Access(PolicyChange::Identity(Box::new(change)))
 }
@@ -103,8 +103,8 @@ fn revoke_role(text: &str) -> Action {
 
 fn join(group: &str, member: &str) -> Action {
     Action::Access(PolicyChange::Group {
-        name: subject(group),
-        add: vec![subject(member)],
+        name: name_of(group),
+        add: vec![name_of(member)],
         remove: Vec::new(),
     })
 }
@@ -137,7 +137,7 @@ fn update(spec: ServiceSpec) -> Action {
 }
 
 impl World {
-    /// Creates a cluster with these bindings. Each subject is logged in, with a session and an SSH
+    /// Creates a cluster with these bindings. Each identity is logged in, with a session and an SSH
     /// key named after it.
     fn with_bindings(bindings: &[&str]) -> Self {
         let mut world = Self { state: cluster(), now: Timestamp::from_nanos(SECOND) };
@@ -360,11 +360,11 @@ fn grant_cannot_outlast_the_granters_own_permissions() {
 }
 
 #[test]
-fn removing_a_subject_removes_its_bindings() {
+fn removing_an_identity_removes_its_bindings() {
     let mut world = World::with_bindings(&["bob developer *"]);
     world.apply_as_root([join("team", "bob"), grant_role("team admin *", FOREVER)]);
     world.apply_as_root(
-        ["team", "bob"].map(|name| Action::Access(PolicyChange::Remove(subject(name)))),
+        ["team", "bob"].map(|name| Action::Access(PolicyChange::Remove(name_of(name)))),
     );
     let mut untouched = World::with_bindings(&[]).state.policy().clone();
     untouched.set_index(world.state.index());
@@ -441,7 +441,7 @@ fn binding_limit_ignores_expired_bindings() {
     let mut world = World::with_bindings(&["bob"]);
     let end = world.later(1);
     world.apply_as_root(
-        (0..crate::limits::SUBJECT_BINDINGS_MAX)
+        (0..crate::limits::IDENTITY_BINDINGS_MAX)
             .map(|n| grant_role(&format!("bob reader s{n}"), end)),
     );
     assert!(

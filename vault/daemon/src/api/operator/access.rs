@@ -1,7 +1,7 @@
 //! The `Access` service: identities, permissions and logins.
 
 use coffer_core::access::{
-    Binding, IdentityChange, Kind, PolicyChange, RequiredPermission, Permissions, Role, Verb,
+    Binding, IdentityChange, Kind, Permissions, PolicyChange, RequiredPermission, Role, Verb,
 };
 use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use coffer_core::name::{Folded, Named};
@@ -16,7 +16,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::access_server::Access;
 use tonic::{Request, Response, Status};
 
-use super::subjects::{
+use super::identities::{
     self, decode_binding, encode_binding, expiry_from_nanos, expiry_to_nanos, name_from,
     new_identity_change, parse_required_permission,
 };
@@ -25,7 +25,7 @@ use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
-/// The maximum number of subjects listed as able to grant a permission.
+/// The maximum number of identities listed as able to grant a permission.
 const GRANTERS_SHOWN: usize = 5;
 /// The maximum number of permission holders in one response.
 const HOLDERS_MAX: usize = IDENTITIES_MAX / 2;
@@ -86,10 +86,14 @@ impl Access for Daemon {
 
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
-            login: describe_login(&view.state, &permissions, &context.actor.unwrap_or(Actor::CLUSTER)),
+            login: describe_login(
+                &view.state,
+                &permissions,
+                &context.actor.unwrap_or(Actor::CLUSTER),
+            ),
             is_root: permissions.is_root(),
             is_suspended: identity.is_some_and(|identity| identity.is_suspended),
-            groups: permissions.subjects().skip(identity.iter().len()).map(str::to_owned).collect(),
+            groups: permissions.names().skip(identity.iter().len()).map(str::to_owned).collect(),
             bindings: permissions.bindings().map(encode_binding).collect(),
             session_until: permissions.session().map_or(0, |session| nanos(session.until)),
             identity_until: identity.map_or(0, |identity| expiry_to_nanos(identity.until)),
@@ -106,25 +110,25 @@ impl Access for Daemon {
     ) -> Result<Response<v1::CanIResponse>, Status> {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
-        let v1::CanIRequest { verb, kind, name, subject } = request.into_inner();
+        let v1::CanIRequest { verb, kind, name, identity } = request.into_inner();
         let required = parse_required_permission(&verb, &kind, &name)?;
 
         let policy = view.state.policy();
         let now = manager.now();
         let caller_permissions = manager.permissions(&view.state, &context);
-        let permissions = if subject.is_empty() {
+        let permissions = if identity.is_empty() {
             caller_permissions.clone()
         } else {
             caller_permissions.require(&permission_to_query(&required)).or_status()?;
-            let subject = name_from(&subject)?;
-            policy.permissions_of_subject(policy.require_subject(&subject).or_status()?, now)
+            let identity = name_from(&identity)?;
+            policy.permissions_of_name(policy.require_name(&identity).or_status()?, now)
         };
 
         let allowed = permissions.require(&required).is_ok();
         let mut response = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
             response.binding = match permissions.binding_for(&required) {
-                binding if subject.is_empty() => binding.map(encode_binding),
+                binding if identity.is_empty() => binding.map(encode_binding),
                 binding => binding.map(|binding| visible_binding(&caller_permissions, binding)),
             };
             response.services = caller_permissions.services_changed_by(&view.state, &required);
@@ -145,12 +149,13 @@ impl Access for Daemon {
         let v1::WhoRequest { verb, kind, name } = request.into_inner();
         let required = parse_required_permission(&verb, &kind, &name)?;
         permissions.require(&permission_to_query(&required)).or_status()?;
-        let mut all_holders =
-            view.state.policy().holders(&required, manager.now()).map(|holder| v1::PermissionHolder {
-                subject: holder.subject.to_string(),
+        let mut all_holders = view.state.policy().holders(&required, manager.now()).map(|holder| {
+            v1::PermissionHolder {
+                identity: holder.identity.to_string(),
                 binding: Some(visible_binding(&permissions, &holder.binding)),
                 by_use: holder.is_by_use,
-            });
+            }
+        });
         let holders = all_holders.by_ref().take(HOLDERS_MAX).collect();
         let is_read = (required.verb, required.kind) == (Verb::Read, Kind::Secret);
         let subscribers = permissions.subscribers(&view.state, is_read.then_some(name.as_str()));
@@ -173,14 +178,14 @@ impl Access for Daemon {
         let state = &view.state;
         let now = manager.now();
         let mut page = convert::Page::new(limit);
-        for name in state.policy().subjects_after(after) {
-            let subject = subjects::encode_subject(state, &permissions, &name, now);
-            if subject.is_some_and(|subject| !page.push(name.as_str(), subject)) {
+        for name in state.policy().names_after(after) {
+            let identity = identities::encode_identity(state, &permissions, &name, now);
+            if identity.is_some_and(|identity| !page.push(name.as_str(), identity)) {
                 break;
             }
         }
-        let (subjects, next) = page.finish();
-        Ok(Response::new(v1::ListAccessResponse { subjects, next, index: state.index() }))
+        let (identities, next) = page.finish();
+        Ok(Response::new(v1::ListAccessResponse { identities, next, index: state.index() }))
     }
 
     async fn grant(
@@ -195,13 +200,15 @@ impl Access for Daemon {
 
         let change = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
-            state.authorize(&permissions, &Action::Access(change.clone()), manager.now()).or_status()?;
+            state
+                .authorize(&permissions, &Action::Access(change.clone()), manager.now())
+                .or_status()?;
             state.policy().with_change(&change, manager.now()).map(|_| state.index()).or_status()?
         } else {
             manager.act_for(context, Action::Access(change)).await?.index
         };
 
-        let mut bindings = state.policy().bindings_of(binding.subject.as_str()).iter();
+        let mut bindings = state.policy().bindings_of(binding.identity.as_str()).iter();
         let replaced = bindings.find(|existing| {
             existing.eq_ignoring_expiry(&binding) && manager.now() < existing.until
         });
@@ -211,7 +218,7 @@ impl Access for Daemon {
         let mut response = Response::new(v1::GrantResponse {
             index,
             replaced_until: replaced.map(|binding| expiry_to_nanos(binding.until)),
-            identities: count(state.policy().members(&binding.subject)),
+            identities: count(state.policy().members(&binding.identity)),
             secrets: count_covered(&binding, Kind::Secret, state.secrets()),
             configs: count_covered(&binding, Kind::Config, state.configs()),
             services: count_covered(&binding, Kind::Service, state.services()),
@@ -242,7 +249,7 @@ impl Access for Daemon {
 
         let has_binding = !role.is_empty() || !names.is_empty() || until != 0;
         let grant = has_binding.then(|| {
-            decode_binding(Some(v1::Binding { subject: name.clone(), role, names, until }))
+            decode_binding(Some(v1::Binding { identity: name.clone(), role, names, until }))
         });
 
         let code = TokenSecret::new(entropy::random());
@@ -283,13 +290,13 @@ impl Access for Daemon {
             keeps_acme_keys: keep_acme_keys,
             until: until.map(expiry_from_nanos),
             add_login: non_empty(add_user)
-                .map(|user| subjects::parse_local_user(&view.state, &user))
+                .map(|user| identities::parse_local_user(&view.state, &user))
                 .transpose()?,
             remove_login: non_empty(remove_login)
-                .map(|login| subjects::parse_login(&view.state, &login))
+                .map(|login| identities::parse_login(&view.state, &login))
                 .transpose()?,
             remove_token: non_empty(remove_token)
-                .map(|id| subjects::find_token_digest(&view.state, &unchanged.name, &id)),
+                .map(|id| identities::find_token_digest(&view.state, &unchanged.name, &id)),
             ..unchanged
         };
 
@@ -299,13 +306,13 @@ impl Access for Daemon {
     async fn update_group(&self, request: Request<v1::UpdateGroupRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         let v1::UpdateGroupRequest { name, add, remove } = request.into_inner();
-        let add = subjects::members_from(&add)?;
-        let remove = subjects::members_from(&remove)?;
+        let add = identities::members_from(&add)?;
+        let remove = identities::members_from(&remove)?;
         self.change_access(context, PolicyChange::Group { name: name_from(&name)?, add, remove })
             .await
     }
 
-    async fn remove(&self, request: Request<v1::RemoveSubjectRequest>) -> AccessChangeResult {
+    async fn remove(&self, request: Request<v1::RemoveIdentityRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         self.change_access(context, PolicyChange::Remove(name_from(&request.into_inner().name)?))
             .await
@@ -342,7 +349,7 @@ impl Access for Daemon {
     async fn remove_issuer(&self, request: Request<v1::RemoveIssuerRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         let v1::RemoveIssuerRequest { name, force } = request.into_inner();
-        let name = subjects::issuer_name_from(&name)?;
+        let name = identities::issuer_name_from(&name)?;
         self.change_access(context, PolicyChange::RemoveIssuer { name, force }).await
     }
 
@@ -368,15 +375,15 @@ fn permission_to_query(required: &RequiredPermission) -> RequiredPermission {
     RequiredPermission { verb: Verb::See, kind: Kind::Access, ..required.clone() }
 }
 
-/// Converts another subject's binding. If it covers more names than the caller may see, only the
+/// Converts another identity's binding. If it covers more names than the caller may see, only the
 /// role is shown.
 fn visible_binding(permissions: &Permissions, binding: &Binding) -> v1::Binding {
     if permissions.may(Verb::See, Kind::Access, binding.names.as_str()) {
         return encode_binding(binding);
     }
-    let subject = "(hidden)".to_owned();
+    let identity = "(hidden)".to_owned();
     let names = "(wider)".to_owned();
-    v1::Binding { subject, role: binding.role.to_string(), names, until: 0 }
+    v1::Binding { identity, role: binding.role.to_string(), names, until: 0 }
 }
 
 fn describe_login(state: &State, permissions: &Permissions, actor: &Actor) -> String {

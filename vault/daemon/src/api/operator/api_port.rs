@@ -15,7 +15,7 @@ use coffer_proto::v1;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::subjects::invalid;
+use super::identities::invalid;
 use crate::api::convert::HIDDEN;
 use crate::api::remote::secret_pair;
 

@@ -60,8 +60,9 @@ impl AuditService for Daemon {
         self.spawn_for(payer, query.stream_results(sender));
         let responses = ReceiverStream::new(receiver);
         let Some(reader) = reader else { return Ok(Response::new(Box::pin(responses))) };
-        let responses =
-            reader.while_allowed(responses, |permissions| permissions.require_some(Verb::Read, Kind::Audit));
+        let responses = reader.while_allowed(responses, |permissions| {
+            permissions.require_some(Verb::Read, Kind::Audit)
+        });
         Ok(Response::new(responses))
     }
 

@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
-use super::subjects::invalid;
+use super::identities::invalid;
 use crate::api::admission::ResponseStream;
 use crate::api::cluster::ca::admit_status;
 use crate::api::convert::{self, nanos, request_context};
@@ -52,7 +52,7 @@ struct Slot(String);
 
 impl Slot {
     fn take(permissions: &Permissions) -> Result<Option<Self>, Status> {
-        let Some(caller) = permissions.subjects().next() else { return Ok(None) };
+        let Some(caller) = permissions.names().next() else { return Ok(None) };
         let mut callers = IN_PROGRESS.lock();
         if callers.iter().filter(|other| *other == caller).count() >= CALLER_REPORTS_MAX {
             return Err(Status::resource_exhausted(format!(
@@ -115,8 +115,10 @@ pub(super) async fn report(
         at: nanos(manager.now()),
     };
     let items = view.run_blocking(move |state| {
-        let visible =
-            report.entries.iter().filter(|entry| permissions.may_see_item(&report.subject, &entry.item));
+        let visible = report
+            .entries
+            .iter()
+            .filter(|entry| permissions.may_see_item(&report.subject, &entry.item));
         visible.map(|entry| encode_entry(state, &permissions, entry, &reads)).collect::<Vec<_>>()
     });
     let mut items = items.await.into_iter();
@@ -254,8 +256,11 @@ async fn find_report(
     if since > Some(now) {
         return Err(invalid("--since is in the future"));
     }
-    let turn =
-        if permissions.may(Verb::Write, Kind::Access, "*") { None } else { TURN.acquire().await.ok() };
+    let turn = if permissions.may(Verb::Write, Kind::Access, "*") {
+        None
+    } else {
+        TURN.acquire().await.ok()
+    };
     let permissions = permissions.clone();
     let report = view.run_blocking(move |state| {
         let _turn = turn;
@@ -326,11 +331,12 @@ fn caveats(state: &State, permissions: &Permissions, report: &Report) -> Vec<Str
 }
 
 fn encode_case(permissions: &Permissions, case: &Case) -> v1::ExposureCase {
-    let visible = || case.items.values().filter(|item| permissions.may_see_item(&case.subject, item));
+    let visible =
+        || case.items.values().filter(|item| permissions.may_see_item(&case.subject, item));
     let mut opened = encode_signature(&case.opened);
     // The reason may be about other teams.
     if !permissions.may(Verb::See, case.subject.guard(), "*")
-        && permissions.subjects().next() != Some(&opened.by)
+        && permissions.names().next() != Some(&opened.by)
     {
         opened.note.clear();
     }
@@ -344,7 +350,12 @@ fn encode_case(permissions: &Permissions, case: &Case) -> v1::ExposureCase {
     }
 }
 
-fn encode_entry(state: &State, permissions: &Permissions, entry: &Entry, reads: &Reads) -> v1::ExposureItem {
+fn encode_entry(
+    state: &State,
+    permissions: &Permissions,
+    entry: &Entry,
+    reads: &Reads,
+) -> v1::ExposureItem {
     let item = &entry.item;
     let id = item.secret();
     let read = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();

@@ -26,7 +26,7 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::api_port::client_ca;
-use super::subjects::{invalid, name_from};
+use super::identities::{invalid, name_from};
 use super::trust;
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;

@@ -3,7 +3,7 @@
 
 use coffer_core::access::{Names, PolicyChange, PolicyFile};
 use coffer_core::id::ObjectId;
-use coffer_core::limits::SUBJECT_BINDINGS_MAX;
+use coffer_core::limits::IDENTITY_BINDINGS_MAX;
 use coffer_core::state::command::Action;
 use coffer_core::state::{Effect, FactChange, PermissionChange, Plan, Sample, State};
 use coffer_manager::{Manager, RequestContext};
@@ -13,7 +13,7 @@ use coffer_proto::v1::policy_server::Policy;
 use tonic::{Request, Response, Status};
 
 use super::exposure;
-use super::subjects::{expiry_to_nanos, invalid};
+use super::identities::{expiry_to_nanos, invalid};
 use crate::api::admission::ResponseStream;
 use crate::api::convert::{self, request_context};
 use crate::api::errors::OrStatus as _;
@@ -26,9 +26,9 @@ impl Policy for Daemon {
     ) -> Result<Response<v1::ExportPolicyResponse>, Status> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::ExportPolicyRequest { scope, after } = request.into_inner();
-        if scope.len() > SUBJECT_BINDINGS_MAX {
+        if scope.len() > IDENTITY_BINDINGS_MAX {
             return Err(invalid(format_args!(
-                "a scope may have at most {SUBJECT_BINDINGS_MAX} names"
+                "a scope may have at most {IDENTITY_BINDINGS_MAX} names"
             )));
         }
 
@@ -139,7 +139,7 @@ pub(super) fn encode_effect(effect: Effect) -> v1::Effect {
     };
     v1::Effect {
         is_gain,
-        subjects: Some(sample_to(effect.subjects)),
+        identities: Some(sample_to(effect.identities)),
         verbs: to_strings(&verbs),
         kind: kind.to_string(),
         names: if kind.has_names() { names.to_string() } else { String::new() },

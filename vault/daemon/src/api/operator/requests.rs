@@ -15,8 +15,8 @@ use coffer_proto::v1;
 use coffer_proto::v1::requests_server::Requests;
 use tonic::{Request, Response, Status};
 
+use super::identities::{encode_binding, invalid};
 use super::policy::encode_effect;
-use super::subjects::{encode_binding, invalid};
 use crate::api::convert::{self, nanos, request_context};
 use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
@@ -44,7 +44,7 @@ impl Requests for Daemon {
         })?;
 
         let grant = RequestedGrant {
-            subject: identity.name.clone(),
+            identity: identity.name.clone(),
             role: Role::parse(&role).map_err(invalid)?,
             names: Names::parse(&names).map_err(invalid)?,
             duration_secs,
@@ -144,8 +144,8 @@ fn encode_request(
     let AccessRequest { id, grant, until, decision, .. } = request;
     let new_policy =
         decision.is_none().then(|| state.policy().with_approved(grant, now).ok()).flatten();
-    let effects =
-        new_policy.map(|new_policy| state.effects(&new_policy, [&grant.subject], permissions, now));
+    let effects = new_policy
+        .map(|new_policy| state.effects(&new_policy, [&grant.identity], permissions, now));
     let closed_by = decision.as_ref().and_then(|decision| decision.decided_by.as_ref());
     v1::AccessRequest {
         id: id.to_string(),

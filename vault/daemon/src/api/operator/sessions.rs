@@ -18,8 +18,8 @@ use coffer_raft::Freshness;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
+use super::identities::name_from;
 use super::login::caller_address;
-use super::subjects::name_from;
 use super::trust::generate_token;
 use crate::api::convert::{nanos, request_context};
 use crate::api::errors::OrStatus as _;
@@ -39,10 +39,11 @@ impl Sessions for Daemon {
         let index = match credential {
             Some(Credential::Jwt(jwt)) => {
                 let jwt = Zeroizing::new(jwt);
-                let subject = (!identity.is_empty()).then(|| name_from(&identity)).transpose()?;
+                let identity_name =
+                    (!identity.is_empty()).then(|| name_from(&identity)).transpose()?;
                 let id = ObjectId::from_entropy(entropy::random());
                 let request =
-                    JwtRequest { session: key, identity: subject.as_ref(), code: None, id };
+                    JwtRequest { session: key, identity: identity_name.as_ref(), code: None, id };
                 let limit = RateLimitKind::JwtLogins;
                 Box::pin(manager.log_in_by_jwt(context, jwt.trim(), &request, limit)).await?
             }
@@ -147,7 +148,7 @@ fn describe(permissions: &Permissions, now: Timestamp) -> Result<v1::BearerSessi
     let mut policies = permissions.policies();
     policies.sort();
     let caller = v1::BearerSession {
-        identity: permissions.subjects().next().unwrap_or("root").to_owned(),
+        identity: permissions.names().next().unwrap_or("root").to_owned(),
         identity_id: permissions.identity().map_or_default(|identity| identity.id.to_string()),
         policies,
         ..v1::BearerSession::default()

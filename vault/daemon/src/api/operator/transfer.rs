@@ -12,8 +12,8 @@ use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
-/// The maximum number of subjects that are listed by name for each set of permissions.
-const SUBJECTS_NAMED: usize = 100;
+/// The maximum number of identities that are listed by name for each set of permissions.
+const IDENTITIES_NAMED: usize = 100;
 
 pub(super) async fn plan(
     daemon: &Daemon,
@@ -45,13 +45,13 @@ fn list_gained_permissions(
     now: Timestamp,
 ) -> Vec<v1::TransferEffect> {
     let max_named =
-        if permissions.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
+        if permissions.may(Verb::See, Kind::Access, to.as_str()) { IDENTITIES_NAMED } else { 0 };
     let gains = state.policy().gains(from, to, now).into_iter();
     gains
-        .map(|(verbs, subjects)| v1::TransferEffect {
+        .map(|(verbs, identities)| v1::TransferEffect {
             verbs: verbs.iter().map(ToString::to_string).collect(),
-            subjects: subjects.iter().take(max_named).map(ToString::to_string).collect(),
-            unnamed: subjects.len().saturating_sub(max_named).try_into().unwrap_or(u64::MAX),
+            identities: identities.iter().take(max_named).map(ToString::to_string).collect(),
+            unnamed: identities.len().saturating_sub(max_named).try_into().unwrap_or(u64::MAX),
         })
         .collect()
 }

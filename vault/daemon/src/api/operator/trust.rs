@@ -19,10 +19,10 @@ use coffer_tls::issuer_roots;
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use super::login;
-use super::subjects::{
+use super::identities::{
     decode_binding, encode_token, expiry_from_nanos, invalid, new_identity_change,
 };
+use super::login;
 use crate::api::errors::OrStatus as _;
 
 pub(super) fn decode_issuer(request: &v1::SetIssuerRequest) -> Result<Issuer, Status> {
@@ -95,7 +95,7 @@ pub(super) async fn add_login(
 ) -> Result<v1::AddLoginResponse, Status> {
     let v1::AddLoginRequest { name, binding, addr, method } = request;
     let grant = binding
-        .map(|binding| decode_binding(Some(v1::Binding { subject: name.clone(), ..binding })));
+        .map(|binding| decode_binding(Some(v1::Binding { identity: name.clone(), ..binding })));
     let mut change = IdentityChange { grant: grant.transpose()?, ..new_identity_change(&name)? };
 
     let mut secret = None;

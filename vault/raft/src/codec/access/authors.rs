@@ -6,16 +6,16 @@ use coffer_core::access::{
 
 use super::stored::{self, credential, delegation};
 use super::{
-    CodecError, Record, decode_binding, decode_digest_bytes, decode_key, decode_login,
-    decode_subject, decode_subjects, encode_binding, encode_login, required,
+    CodecError, Record, decode_binding, decode_digest_bytes, decode_identity_name,
+    decode_identity_names, decode_key, decode_login, encode_binding, encode_login, required,
 };
 
 pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> {
-    let delegations = policy.authors().map(|(subject, delegation, author)| {
+    let delegations = policy.authors().map(|(identity, delegation, author)| {
         let kind = match delegation {
             Delegation::Binding(role, names) => {
                 delegation::Kind::Binding(encode_binding(&Binding {
-                    subject: subject.clone(),
+                    identity: identity.clone(),
                     role: *role,
                     names: names.clone(),
                     until: FOREVER,
@@ -28,7 +28,7 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
             }
         };
         Record::Delegation(stored::Delegation {
-            subject: subject.to_string(),
+            identity: identity.to_string(),
             author: Some(encode_author(author)),
             kind: Some(kind),
         })
@@ -51,7 +51,7 @@ pub(in crate::codec) fn restore_former_login(
     record: stored::FormerLogin,
 ) -> Result<(), CodecError> {
     let stored::FormerLogin { login, owners, index, is_blocked } = record;
-    let former = FormerLogin { owners: decode_subjects(&owners)?, index, is_blocked };
+    let former = FormerLogin { owners: decode_identity_names(&owners)?, index, is_blocked };
     policy.put_former_login(decode_login(required("login", login)?)?, former);
     Ok(())
 }
@@ -63,13 +63,13 @@ pub(in crate::codec) fn restore_delegation(
     let delegation = match required("delegation", record.kind)? {
         delegation::Kind::Binding(binding) => Delegation::from(&decode_binding(binding)?),
         delegation::Kind::Reinstatement(_) => Delegation::Reinstatement,
-        delegation::Kind::Group(group) => Delegation::Group(decode_subject(&group)?),
+        delegation::Kind::Group(group) => Delegation::Group(decode_identity_name(&group)?),
         delegation::Kind::Credential(credential) => {
             Delegation::Credential(decode_credential(credential)?)
         }
     };
     let author = decode_author(required("author", record.author)?)?;
-    policy.put_author(decode_subject(&record.subject)?, delegation, author);
+    policy.put_author(decode_identity_name(&record.identity)?, delegation, author);
     Ok(())
 }
 
@@ -85,8 +85,8 @@ pub(in crate::codec) fn encode_author(author: &Author) -> stored::Author {
 
 pub(in crate::codec) fn decode_author(author: stored::Author) -> Result<Author, CodecError> {
     Ok(Author {
-        name: decode_subject(&author.name)?,
-        sponsors: decode_subjects(&author.sponsors)?,
+        name: decode_identity_name(&author.name)?,
+        sponsors: decode_identity_names(&author.sponsors)?,
         credential: author.credential.map(decode_credential).transpose()?,
         is_cluster_admin: author.is_cluster_admin,
         is_frozen: author.is_frozen,

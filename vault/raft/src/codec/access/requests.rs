@@ -8,7 +8,7 @@ use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored::{self, access_request_step};
 
-use super::decode_subject;
+use super::decode_identity_name;
 use crate::codec::{CodecError, required};
 
 /// The on-disk number for each verdict.
@@ -61,7 +61,7 @@ pub(in crate::codec) fn request_from(
 
 fn encode_grant(grant: &RequestedGrant) -> stored::RequestedGrant {
     stored::RequestedGrant {
-        subject: grant.subject.to_string(),
+        identity: grant.identity.to_string(),
         role: grant.role.to_string(),
         names: grant.names.to_string(),
         duration_secs: grant.duration_secs,
@@ -71,7 +71,7 @@ fn encode_grant(grant: &RequestedGrant) -> stored::RequestedGrant {
 
 fn decode_grant(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
     Ok(RequestedGrant {
-        subject: decode_subject(&grant.subject)?,
+        identity: decode_identity_name(&grant.identity)?,
         role: Role::parse(&grant.role).map_err(|_| CodecError::Range { field: "role" })?,
         names: Names::parse(&grant.names).map_err(|_| CodecError::Range { field: "names" })?,
         duration_secs: grant.duration_secs,
@@ -89,6 +89,6 @@ fn decode_decision(decision: stored::Decision) -> Result<Decision, CodecError> {
     let row = VERDICTS.into_iter().find(|(_, number)| *number == decision.verdict);
     Ok(Decision {
         verdict: row.ok_or(CodecError::Range { field: "verdict" })?.0,
-        decided_by: decision.by.as_deref().map(decode_subject).transpose()?,
+        decided_by: decision.by.as_deref().map(decode_identity_name).transpose()?,
     })
 }

@@ -11,7 +11,7 @@ use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
 
 use super::{
-    decode_digest_bytes, decode_key, decode_session, decode_subject, decode_subjects,
+    decode_digest_bytes, decode_identity_name, decode_identity_names, decode_key, decode_session,
     encode_session,
 };
 use crate::codec::{CodecError, required};
@@ -69,12 +69,12 @@ pub(super) fn encode_entry(entry: &JwtEntry) -> stored::JwtLogIn {
 pub(super) fn decode_entry(entry: stored::JwtLogIn) -> Result<JwtEntry, CodecError> {
     let new_identity = match entry.new_name.as_str() {
         "" => None,
-        name => Some((decode_subject(name)?, ObjectId::parse(&entry.new_id)?)),
+        name => Some((decode_identity_name(name)?, ObjectId::parse(&entry.new_id)?)),
     };
     Ok(JwtEntry {
         session: decode_key(&entry.session)?,
         login: decode_login(&entry.login)?,
-        groups: decode_subjects(&entry.groups)?,
+        groups: decode_identity_names(&entry.groups)?,
         code: entry.code.map(|code| decode_digest_bytes(&code).map(CodeDigest)).transpose()?,
         newcomer: new_identity,
         is_by_device_flow: entry.is_by_device_flow,

@@ -2,8 +2,8 @@
 
 use coffer_core::access::{
     AccessRequest, Author, Batch, Binding, Caller, CodeDigest, Credential, Decision, Delegation,
-    FOREVER, IdentityChange, Login, Names, Policy, PolicyChange, RefusalKind, RequestChange,
-    RequestedGrant, Role, SubjectName, Verdict,
+    FOREVER, IdentityChange, IdentityName, Login, Names, Policy, PolicyChange, RefusalKind,
+    RequestChange, RequestedGrant, Role, Verdict,
 };
 use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::ApiRoot;
@@ -15,12 +15,12 @@ use super::*;
 
 fn steps() -> Vec<(&'static str, Action)> {
     let [alice, team, group] =
-        ["alice", "team", "local:coffer"].map(|name| SubjectName::parse(name).unwrap());
+        ["alice", "team", "local:coffer"].map(|name| IdentityName::parse(name).unwrap());
     let id = ObjectId::from_entropy([7; 17]);
     let session = SessionKey::from_bytes([1; 32]);
     let code = CodeDigest([2; 32]);
-    let binding = |subject: &SubjectName, until| Binding {
-        subject: subject.clone(),
+    let binding = |identity: &IdentityName, until| Binding {
+        identity: identity.clone(),
         role: Role::Developer,
         names: Names::all(),
         until,
@@ -114,12 +114,12 @@ fn policy_is_restored_from_snapshot() {
 
 #[test]
 fn access_requests_and_batches_round_trip() {
-    let [alice, bob] = ["alice", "bob"].map(|name| SubjectName::parse(name).unwrap());
+    let [alice, bob] = ["alice", "bob"].map(|name| IdentityName::parse(name).unwrap());
     let [id, requester] = [1, 2].map(|byte| ObjectId::from_entropy([byte; 17]));
     let role = Role::Reader;
     let names = Names::all();
     let reason = Note::new("why");
-    let grant = RequestedGrant { subject: alice.clone(), role, names, duration_secs: 60, reason };
+    let grant = RequestedGrant { identity: alice.clone(), role, names, duration_secs: 60, reason };
     let decision = Decision { verdict: Verdict::Denied, decided_by: Some(bob) };
     let batch = Batch {
         index: 7,
@@ -153,7 +153,7 @@ fn access_requests_and_batches_round_trip() {
 
 #[test]
 fn authors_teams_and_former_logins_are_restored() {
-    let name = SubjectName::parse("alice").unwrap();
+    let name = IdentityName::parse("alice").unwrap();
     let team = Names::parse("shop-*").unwrap();
     let credential = Some(Credential::Login(Login::SshKey(Fingerprint([1; 32]))));
     let author = Author {

@@ -1,6 +1,6 @@
 //! Checks the encoding of ACME's commands and snapshot records.
 
-use coffer_core::access::{Credential, Names, SubjectName, TokenDigest};
+use coffer_core::access::{Credential, IdentityName, Names, TokenDigest};
 use coffer_core::acme::{
     Account, AcmeAction, ClientChange, ClientStep, Creator, ExternalKey, KeyBlock, KeyOrigin,
     KeySpec, Order, SpentNonces,
@@ -18,7 +18,7 @@ fn id(n: u8) -> ObjectId {
 
 fn key() -> ExternalKey {
     let spec = KeySpec::parse("shop", "web", &["*.a.b".into()], &["10.0.0.0/8".into()], 3).unwrap();
-    let creator = Some(Creator { name: SubjectName::parse("pat").unwrap(), id: id(9) });
+    let creator = Some(Creator { name: IdentityName::parse("pat").unwrap(), id: id(9) });
     let origin = KeyOrigin {
         credential: Some(Credential::Token(TokenDigest([3; 32]))),
         from: spec.networks.clone(),

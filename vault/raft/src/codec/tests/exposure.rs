@@ -1,6 +1,6 @@
 //! Checks the encoding of the history of access, and of cases.
 
-use coffer_core::access::{self, Names, SubjectName};
+use coffer_core::access::{self, IdentityName, Names};
 use coffer_core::exposure::{
     Case, CaseAction, ClusterKey, Fingerprint, Freeze, Item, ItemKind, ItemState, Items, Party,
     Reason, RemovedNode, RestoreGap, Sighting, Signature, Span, Subject, Target, Workload,
@@ -16,8 +16,8 @@ fn object() -> ObjectId {
     ObjectId::from_entropy([1; 17])
 }
 
-fn bob() -> SubjectName {
-    SubjectName::parse("bob").unwrap()
+fn bob() -> IdentityName {
+    IdentityName::parse("bob").unwrap()
 }
 
 fn signature() -> Arc<Signature> {
@@ -89,9 +89,9 @@ fn history_and_cases_are_restored_from_snapshots() {
     for link in [
         (Party::Node(id.into()), Target::Cluster),
         (Party::Anyone, Target::Names(team.clone(), Some(access::Role::Reader))),
-        (Party::Token("3fa2".into()), Target::Through(Party::Subject(bob()))),
-        (Party::Subject(bob()), Target::Created(workload.clone())),
-        (Party::Subject(bob()), Target::Gift(bob(), Box::new(Target::Names(team.clone(), None)))),
+        (Party::Token("3fa2".into()), Target::Through(Party::Identity(bob()))),
+        (Party::Identity(bob()), Target::Created(workload.clone())),
+        (Party::Identity(bob()), Target::Gift(bob(), Box::new(Target::Names(team.clone(), None)))),
         (workload, Target::Secret(id, Some(VersionRef::Number(1)))),
     ] {
         exposure.links.open.insert(link.clone(), SPAN);

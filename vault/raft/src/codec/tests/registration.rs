@@ -1,6 +1,6 @@
 //! Checks the encoding of registered service instances.
 
-use coffer_core::access::SubjectName;
+use coffer_core::access::IdentityName;
 use coffer_core::catalog::Health;
 use coffer_core::catalog::instance_spec::{CheckSpec, InstanceSpec, Probe};
 use coffer_core::catalog::registration::{CheckReport, Owner, Registration, RegistrationAction};
@@ -29,7 +29,7 @@ fn instance() -> Registration {
         meta: Labels::parse([("key".into(), "value".into())].into()).unwrap(),
         checks: checks.into(),
     };
-    let owner = Owner { id, name: SubjectName::parse("app").unwrap() };
+    let owner = Owner { id, name: IdentityName::parse("app").unwrap() };
     Registration { serial, owner, agent: "fd::1".parse().unwrap(), spec }
 }
 

@@ -1,6 +1,6 @@
 //! Round trips and vectors for rotation schedules.
 
-use coffer_core::access::{Approver, SubjectName};
+use coffer_core::access::{Approver, IdentityName};
 use coffer_core::name::ServiceName;
 use coffer_core::secret::canary::Failure;
 use coffer_core::secret::rotation::{
@@ -48,7 +48,7 @@ fn every_step_of_a_round_is_restored() {
     let encoded = steps.into_iter().flat_map(|step| {
         let rotation = Rotation {
             is_forced: true,
-            set_by: vec![SubjectName::parse("pat").unwrap()],
+            set_by: vec![IdentityName::parse("pat").unwrap()],
             schedule: schedule(),
             author: Approver::parse_stored("dev"),
             paused_index: Some(1),

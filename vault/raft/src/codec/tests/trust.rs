@@ -2,8 +2,8 @@
 //! snapshots.
 
 use coffer_core::access::{
-    self, Binding, CodeDigest, FOREVER, IdentityChange, Issuer, IssuerName, JwtEntry, JwtLogin,
-    LeaseTerms, Login, Names, Network, Policy, PolicyChange, Role, SessionChange, SubjectName,
+    self, Binding, CodeDigest, FOREVER, IdentityChange, IdentityName, Issuer, IssuerName, JwtEntry,
+    JwtLogin, LeaseTerms, Login, Names, Network, Policy, PolicyChange, Role, SessionChange,
 };
 use coffer_pki::jwt::KeySet;
 use coffer_pki::public::KeyDigest as SessionKey;
@@ -27,7 +27,7 @@ const SNAPSHOT_STEPS: usize = 10;
 
 fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
     let [ci, new_name, ops] =
-        ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
+        ["ci", "new", "corp:Ops"].map(|name| IdentityName::parse(name).unwrap());
     let [first, second, person] = [
         "github repository_id=1 environment=a",
         "github repository_id=1 environment=b%20c",
@@ -66,7 +66,7 @@ fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
         (
             "access-grant-told",
             PolicyChange::Grant(Binding {
-                subject: ops,
+                identity: ops,
                 role: Role::Reader,
                 names: Names::all(),
                 until: FOREVER,

@@ -74,7 +74,7 @@ fn deleted_secret_survives_a_snapshot() {
 pub(super) fn trash_actions() -> [(&'static str, Action); 8] {
     let id = ObjectId::from_entropy([4; 17]);
     let trash = |step| SecretAction::Trash(TrashChange { ids: vec![id], seen: 7, step });
-    let writer = coffer_core::access::SubjectName::parse("alice").ok();
+    let writer = coffer_core::access::IdentityName::parse("alice").ok();
     let steps = [SecretAction::Remove(Class::Secret, id), trash(TrashStep::Undelete)];
     let batch = Batch { expected: [(id, 7)].into(), steps: steps.map(Action::Secret).into() };
     [

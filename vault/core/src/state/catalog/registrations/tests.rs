@@ -1,7 +1,7 @@
 //! Tests for the registration rules that depend on time or volume.
 
 use super::*;
-use crate::access::{Binding, FOREVER, Identity, Names, Role, SubjectName};
+use crate::access::{Binding, FOREVER, Identity, IdentityName, Names, Role};
 use crate::catalog::Health::{Critical, Passing};
 use crate::catalog::check_timers::CheckTimers;
 use crate::catalog::instance_spec::{CheckSpec, InstanceError, InstanceSpec, Probe};
@@ -16,12 +16,12 @@ fn id(n: usize) -> ObjectId {
 }
 
 fn owner(state: &mut State, n: usize) -> Owner {
-    let name = SubjectName::parse(&format!("app{n}")).unwrap();
+    let name = IdentityName::parse(&format!("app{n}")).unwrap();
     let policy = Arc::make_mut(&mut state.policy);
-    let subject = name.clone();
+    let identity = name.clone();
     policy.put_identity(Identity::new(id(n), name.clone()));
     policy.put_binding(Binding {
-        subject,
+        identity,
         role: Role::Registrar,
         names: Names::all(),
         until: FOREVER,

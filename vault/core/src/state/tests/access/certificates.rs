@@ -332,10 +332,8 @@ fn stale_certificate_is_a_warning_in_its_last_quarter() {
     let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
     let opened = vec![HeldVersion::of_certificate("tls", world.deliver())];
     let report = HolderReport::Tasks(vec![(id_of("task").into(), opened)]);
-    world.apply_as_root([Action::Service(ServiceAction::ReportHolders(vec![(
-        node_id(3),
-        report,
-    )]))]);
+    world
+        .apply_as_root([Action::Service(ServiceAction::ReportHolders(vec![(node_id(3), report)]))]);
     world.now = world.later(WEEK * 2 / 3);
     let request = world.due_request(None, WEEK * 2 / 3).unwrap();
     let renewed =

@@ -14,7 +14,7 @@ use crate::state::command::{DestroyVersion, KeysAction};
 const NONE: [&str; 0] = [];
 
 pub(super) fn person(name: &str) -> Subject {
-    Subject::Identity(subject(name))
+    Subject::Identity(name_of(name))
 }
 
 pub(super) fn open_case(subject: Subject) -> Action {
@@ -167,7 +167,7 @@ fn expired_binding_exposes_only_the_values_of_its_time() {
     world.store("shop-db", "two");
     world.now = world.later(61);
     world.store("shop-db", "three");
-    world.in_turn([Action::Access(PolicyChange::Remove(subject("bob")))]);
+    world.in_turn([Action::Access(PolicyChange::Remove(name_of("bob")))]);
     assert_eq!(world.exposed(&person("bob")), ["shop-db [1, 2]"]);
     assert!(
         world.state.exposure_report(&person("bob"), Some(world.now), world.now).entries.is_empty()
@@ -267,7 +267,7 @@ fn planted_service_gets_new_values_until_it_is_frozen() {
     let mut world = world();
     world.store("shop-db", "one");
     world.apply_as("lead", create(spec_with_secrets("shop-web", &["shop-db"]))).unwrap();
-    world.in_turn([place("shop-web"), Action::Access(PolicyChange::Remove(subject("lead")))]);
+    world.in_turn([place("shop-web"), Action::Access(PolicyChange::Remove(name_of("lead")))]);
     world.store("shop-db", "two");
     world.in_turn([open_case(person("lead"))]);
     world.store("shop-db", "three");
@@ -642,7 +642,7 @@ fn token_made_by_a_puppet_is_followed() {
     ]);
     world.apply_as("boss", grant_role("bob admin *", FOREVER)).unwrap();
     world.apply_as("bob", access_token("ci", "token", 3_600 * SECOND)).unwrap();
-    world.in_turn(["bob", "boss"].map(|name| Action::Access(PolicyChange::Remove(subject(name)))));
+    world.in_turn(["bob", "boss"].map(|name| Action::Access(PolicyChange::Remove(name_of(name)))));
     world.store("shop-db", "one");
     assert_eq!(world.exposed(&person("boss")), ["shop-db [1]"]);
 }

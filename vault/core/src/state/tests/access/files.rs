@@ -32,7 +32,7 @@ fn parse_errors_give_line_number_without_echoing_content() {
     let long = "#".repeat(POLICY_FILE_BYTES_MAX);
     for (line, expected) in [
         ("PASSWORD=hunter2", "expected a line that begins with"),
-        ("grant ann reader", "expected 'grant SUBJECT ROLE NAMES [until TIME]'"),
+        ("grant ann reader", "expected 'grant IDENTITY ROLE NAMES [until TIME]'"),
         ("grant ann hunter2 a", "unknown role"),
         ("grant ann reader a*", "expected '*', a single name"),
         ("grant ann reader a until 2027-02-30", "expected the end of the line"),
@@ -228,7 +228,9 @@ fn unlisted_oidc_users_keep_their_identity_but_lose_grants() {
         format!("grant ann admin *\n{grant}identity ann\n{issuer}login ann jwt corp sub=1\n");
     let effects = world.plan(None, &long).unwrap().effects.listed;
     assert!(
-        effects.iter().any(|effect| effect.change.is_gain && effect.subjects.first == ["corp:Ops"]),
+        effects
+            .iter()
+            .any(|effect| effect.change.is_gain && effect.identities.first == ["corp:Ops"]),
         "{effects:?}"
     );
     for file in [&long, short] {
@@ -277,7 +279,7 @@ fn plan_lists_affected_objects_and_omits_existing_permissions() {
     let file = world.export(Some("lead")) + "grant app reader shop-*\ngrant dev reader shop-*\n";
     let effects = world.plan(Some("lead"), &file).unwrap().effects.listed;
     let [secrets, _configs] = effects.as_slice() else { panic!("{effects:?}") };
-    assert_eq!(secrets.subjects.first, ["app"]);
+    assert_eq!(secrets.identities.first, ["app"]);
     assert_eq!(secrets.change.verbs, [Verb::See, Verb::Read]);
     assert_eq!(secrets.objects.as_ref().unwrap().first, ["shop-key"]);
 }

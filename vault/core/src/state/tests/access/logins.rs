@@ -30,7 +30,7 @@ fn ssh_keys_and_sessions_cannot_change_owner() {
     world.apply_as_root([invite("eve", "code")]);
     assert!(world.apply_as("e", log_in("e", "alice", Some("code"))).is_err());
     assert!(world.apply_as("alice", log_in("alice", "eve", Some("code"))).is_err());
-    assert_eq!(world.permissions("alice").identity().unwrap().name, subject("alice"));
+    assert_eq!(world.permissions("alice").identity().unwrap().name, name_of("alice"));
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn session_ends_on_logout_revocation_or_expiry() {
         vec![suspend, change("bob", |bob| bob.is_suspended = Some(false))],
         vec![change("bob", |bob| bob.remove_login = Some(key))],
         vec![change("bob", |bob| bob.until = Some(Timestamp::from_nanos(SECOND)))],
-        vec![Action::Access(PolicyChange::Remove(subject("bob"))), invite("bob", "again")],
+        vec![Action::Access(PolicyChange::Remove(name_of("bob"))), invite("bob", "again")],
         vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
         (0..IDENTITY_SESSIONS_MAX).map(|n| log_in(&n.to_string(), "bob", None)).collect(),
     ] {

@@ -91,7 +91,7 @@ fn pipeline_session_ends_on_logout_revocation_or_expiry() {
         vec![Action::Access(PolicyChange::Logout(key_of("job")))],
         vec![suspend(true), suspend(false)],
         vec![change("ci", |ci| ci.remove_login = Some(login(CI))), trust("ci", CI)],
-        vec![Action::Access(PolicyChange::Remove(subject("ci"))), trust("ci", CI)],
+        vec![Action::Access(PolicyChange::Remove(name_of("ci"))), trust("ci", CI)],
         vec![unset(github(), true), trust("ci", CI)],
         vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
     ] {
@@ -231,7 +231,7 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
     let newcomer = |session: &str, group: &str| {
         jwt_login(session, "jwt corp sub=n", |entry| {
             (entry.groups, entry.newcomer) =
-                (vec![subject(group)], Some((subject("new"), id_of("new"))));
+                (vec![name_of(group)], Some((name_of("new"), id_of("new"))));
         })
     };
     world.apply_as_root([grant_role("corp:Ops developer *", FOREVER), invite("alice", "code")]);
@@ -250,7 +250,7 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
         })
     };
     world.apply_as_root([invited("a")]);
-    assert_eq!(world.permissions("a").identity().unwrap().name, subject("alice"));
+    assert_eq!(world.permissions("a").identity().unwrap().name, name_of("alice"));
     assert!(world.apply_as("thief", invited("thief")).is_err());
     world.apply_as_root([unset(corp(), true), set(corp())]);
     assert!(!is_logged_in(&world, "n") && world.state.policy().provider_groups().next().is_none());
@@ -288,7 +288,7 @@ fn provider_group_exposes_values_while_its_session_lasts() {
         trust("carol", "jwt corp sub=c"),
         grant_role("corp:Ops reader shop-*", FOREVER),
         secret("shop-db"),
-        jwt_login("c", "jwt corp sub=c", |entry| entry.groups = vec![subject("corp:Ops")]),
+        jwt_login("c", "jwt corp sub=c", |entry| entry.groups = vec![name_of("corp:Ops")]),
     ]);
     world.now = world.now.plus(SESSION_NS);
     world.in_turn([jwt_login("later", "jwt corp sub=c", |_| {}), secret("shop-new")]);

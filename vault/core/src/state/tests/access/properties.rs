@@ -27,9 +27,9 @@ fn any_expiry() -> impl Strategy<Value = Timestamp> {
 }
 
 fn some_binding() -> impl Strategy<Value = Binding> {
-    let subjects = select([&PEOPLE_HERE[..], &GROUPS].concat());
+    let identities = select([&PEOPLE_HERE[..], &GROUPS].concat());
     let roles = prop_oneof![Just(Bound::Admin), select(Bound::ALL)];
-    (subjects, roles, select(&PATTERNS[..]), any_expiry())
+    (identities, roles, select(&PATTERNS[..]), any_expiry())
         .prop_map(|(name, role, names, until)| binding(&format!("{name} {role} {names}"), until))
 }
 
@@ -85,7 +85,7 @@ fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static 
         return Vec::new();
     };
     let applies = |binding: &&Binding| {
-        binding.subject == identity.name || identity.groups.contains(&binding.subject)
+        binding.identity == identity.name || identity.groups.contains(&binding.identity)
     };
     let mut allowed = Vec::new();
     for (binding, secs) in world
@@ -348,7 +348,7 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
                 world
                     .state
                     .policy()
-                    .permissions_of_subject(&subject("ann"), world.now)
+                    .permissions_of_name(&name_of("ann"), world.now)
                     .may(verb, kind, name)
             };
             let matches = |is_gain, index: usize| {
@@ -358,7 +358,7 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
                     && change.verbs.contains(&verb)
                     && change.names.covers(name)
                     && !change.except.iter().any(|names| names.covers(name))
-                    && effect.subjects.first.iter().any(|name| name == "ann")
+                    && effect.identities.first.iter().any(|name| name == "ann")
             };
             let is_listed =
                 |is_gain| (0..plan.effects.listed.len()).any(|index| matches(is_gain, index));
@@ -395,7 +395,7 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
 fn policy_file_assertions_agree_with_the_cluster() {
     let verdict = check(None, world(), |mut world| {
         world.apply_as_root([change("ann", |change| change.is_suspended = Some(false))]);
-        let permissions = world.state.policy().permissions_of_subject(&subject("ann"), world.now);
+        let permissions = world.state.policy().permissions_of_name(&name_of("ann"), world.now);
         let line = |is_true: bool, (verb, kind, name): (Verb, Of, &str)| {
             let word = if permissions.may(verb, kind, name) == is_true { "can" } else { "cannot" };
             format!("{word} ann {verb} {}", format!("{kind}/{name}").trim_end_matches('/'))

@@ -6,9 +6,9 @@ use crate::audit::attribution::Note;
 use crate::limits::IDENTITY_REQUESTS_MAX;
 
 fn request_with_reason(id: &str, text: &str, duration_secs: u64, reason: &str) -> Action {
-    let Binding { subject, role, names, .. } = binding(text, FOREVER);
+    let Binding { identity, role, names, .. } = binding(text, FOREVER);
     let requested =
-        RequestedGrant { subject, role, names, duration_secs, reason: Note::new(reason) };
+        RequestedGrant { identity, role, names, duration_secs, reason: Note::new(reason) };
     Action::Access(PolicyChange::Request(RequestChange::Open(id_of(id), requested)))
 }
 
@@ -17,7 +17,7 @@ pub(super) fn open_request(id: &str, text: &str, duration_secs: u64) -> Action {
 }
 
 pub(super) fn close_request(id: &str, verdict: Verdict, decider: Option<&str>) -> Action {
-    let decision = Decision { verdict, decided_by: decider.map(subject) };
+    let decision = Decision { verdict, decided_by: decider.map(name_of) };
     Action::Access(PolicyChange::Request(RequestChange::Close(id_of(id), decision)))
 }
 
@@ -151,7 +151,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
             let namesake = change("ci", |change| {
                 (change.id, change.invite) = (id_of("new"), Some(CodeDigest([1; 32])));
             });
-            world.apply_as_root([Action::Access(PolicyChange::Remove(subject("ci"))), namesake]);
+            world.apply_as_root([Action::Access(PolicyChange::Remove(name_of("ci"))), namesake]);
         },
         "not found",
     );

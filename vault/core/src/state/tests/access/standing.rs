@@ -20,8 +20,8 @@ pub(super) fn company() -> World {
 /// Logs in through the provider as `sub`. A newcomer's identity gets the session's name.
 pub(super) fn sign_on(session: &str, sub: &str, groups: &[&str]) -> Action {
     jwt_login(session, &format!("jwt corp sub={sub}"), |entry| {
-        entry.groups = groups.iter().map(|group| subject(group)).collect();
-        entry.newcomer = Some((subject(session), id_of(session)));
+        entry.groups = groups.iter().map(|group| name_of(group)).collect();
+        entry.newcomer = Some((name_of(session), id_of(session)));
     })
 }
 
@@ -42,7 +42,7 @@ pub(super) fn app_volume(name: &str, folder: &str) -> ServiceSpec {
 }
 
 pub(super) fn remove(name: &str) -> Action {
-    Action::Access(PolicyChange::Remove(subject(name)))
+    Action::Access(PolicyChange::Remove(name_of(name)))
 }
 
 impl World {

@@ -239,9 +239,9 @@ fn leftovers_survive_their_author_and_later_changes() {
     world.apply_as_root([
         log_in("puppet", "puppet", Some("code")),
         grant_role("app reader shop-key", FOREVER),
-        Action::Access(PolicyChange::Remove(subject("boss"))),
+        Action::Access(PolicyChange::Remove(name_of("boss"))),
     ]);
-    let mut leftovers = world.state.leftovers(&subject("boss"), world.now);
+    let mut leftovers = world.state.leftovers(&name_of("boss"), world.now);
     leftovers.sort_by_key(|leftover| leftover.key.clone());
     let expected = [
         "binding:friends",
@@ -272,14 +272,14 @@ fn root_frees_identities_and_bindings() {
     let mut world = World::with_bindings(&[]);
     let policy = Arc::make_mut(&mut world.state.policy);
     for name in (0..8_000).map(|n| format!("app-{n}")) {
-        policy.put_identity(crate::access::Identity::new(id_of(&name), subject(&name)));
+        policy.put_identity(crate::access::Identity::new(id_of(&name), name_of(&name)));
         policy.put_binding(binding(&format!("{name} reader db"), FOREVER));
     }
     assert!(world.state.suggests("coffer access revoke"));
     world.apply_as_root((0..5).map(|n| revoke_role(&format!("app-{n} reader db"))));
     assert!(!world.state.suggests("coffer access revoke"));
     assert!(world.state.suggests("coffer access rm"));
-    world.apply_as_root([Action::Access(PolicyChange::Remove(subject("app-0")))]);
+    world.apply_as_root([Action::Access(PolicyChange::Remove(name_of("app-0")))]);
     assert_eq!(full_limits(&world.state), []);
 }
 
@@ -293,11 +293,11 @@ fn leftovers_include_what_a_puppet_did() {
         grant_role("dev reader bank-*", FOREVER),
         change("ci", |change| change.is_suspended = Some(false)),
         create(spec_with_secrets("web", &["bank-db"])),
-        Action::Access(PolicyChange::Remove(subject("app"))),
+        Action::Access(PolicyChange::Remove(name_of("app"))),
     ] {
         world.apply_as("app", action).unwrap();
     }
-    let mut leftovers = world.state.leftovers(&subject("boss"), world.now);
+    let mut leftovers = world.state.leftovers(&name_of("boss"), world.now);
     leftovers.sort_by_key(|leftover| leftover.key.clone());
     let items: Vec<_> = leftovers.iter().map(|leftover| &leftover.key).collect();
     assert_eq!(items, ["binding:dev:reader:bank-*", "reinstatement:ci", "service:web"]);

@@ -152,7 +152,7 @@ fn gains_include_group_members_and_longer_access() {
     world.apply_as_root([grant_role("bob reader from-*", world.later(60))]);
     let gains = world.state.policy().gains(&name("from-a"), &name("to-a"), world.now);
     let expected = [(Verb::Read, "bob"), (Verb::Use, "ann")];
-    let expected = expected.map(|(verb, name)| (vec![Verb::See, verb], vec![subject(name)]));
+    let expected = expected.map(|(verb, name)| (vec![Verb::See, verb], vec![name_of(name)]));
     assert_eq!(Vec::from_iter(gains), expected);
 }
 

@@ -20,8 +20,8 @@ use super::has_majority;
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert::{self, nanos};
 use crate::api::errors::OrStatus as _;
+use crate::api::operator::identities::encode_binding;
 use crate::api::operator::status::manager_status;
-use crate::api::operator::subjects::encode_binding;
 
 /// How often to look for changes and for unresponsive managers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);

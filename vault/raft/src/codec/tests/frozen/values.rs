@@ -89,7 +89,7 @@ fn variant(value: &impl Debug) -> String {
 
 fn add_access(listing: &mut Listing<'_>) {
     listing.words("Binding.role", Role::ALL, |role| {
-        let binding = stored::Binding { subject: "a".into(), role, names: "*".into(), until: 0 };
+        let binding = stored::Binding { identity: "a".into(), role, names: "*".into(), until: 0 };
         Some(access::decode_binding(binding).ok()?.role)
     });
     listing.words("RequestedGrant.role", Role::ALL, |role| {
@@ -108,7 +108,7 @@ fn add_access(listing: &mut Listing<'_>) {
 
 fn access_request(role: String, verdict: u32) -> stored::AccessRequest {
     let grant = stored::RequestedGrant {
-        subject: "a".into(),
+        identity: "a".into(),
         role,
         names: "*".into(),
         ..Default::default()

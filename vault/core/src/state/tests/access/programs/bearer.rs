@@ -127,8 +127,8 @@ fn setting_back_shortens_program_sessions_and_their_leases() {
 fn children_inherit_networks_and_provider_groups() {
     let mut world = world_with_sessions();
     let person = jwt_login("pat", "jwt corp sub=s", |entry| {
-        entry.groups = vec![subject("corp:ops")];
-        entry.newcomer = Some((subject("pat"), id_of("pat")));
+        entry.groups = vec![name_of("corp:ops")];
+        entry.newcomer = Some((name_of("pat"), id_of("pat")));
     });
     world.apply_as_root([grant_role("corp:ops developer *", FOREVER), person]);
     world.apply_as_root([child("a", "pat", TERMS), renew("a", 0), child("b", "t", TERMS)]);

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use coffer_core::access::{
-    Binding, FOREVER, IdentityChange, IssuerName, JwtLogin, Kind, Login, Names, Permissions,
-    RequiredPermission, Role, SubjectName, Token, TokenDigest, Verb,
+    Binding, FOREVER, IdentityChange, IdentityName, IssuerName, JwtLogin, Kind, Login, Names,
+    Permissions, RequiredPermission, Role, Token, TokenDigest, Verb,
 };
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::limits::GROUP_CHANGE_MAX;
@@ -22,8 +22,8 @@ pub(super) fn invalid(error: impl Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-pub(super) fn name_from(text: &str) -> Result<SubjectName, Status> {
-    SubjectName::parse(text).map_err(invalid)
+pub(super) fn name_from(text: &str) -> Result<IdentityName, Status> {
+    IdentityName::parse(text).map_err(invalid)
 }
 
 pub(super) fn issuer_name_from(text: &str) -> Result<IssuerName, Status> {
@@ -44,7 +44,7 @@ pub(super) fn encode_token(token: &Token) -> v1::AccessToken {
 }
 
 /// Looks up one of an identity's tokens by ID.
-pub(super) fn find_token_digest(state: &State, name: &SubjectName, id: &str) -> TokenDigest {
+pub(super) fn find_token_digest(state: &State, name: &IdentityName, id: &str) -> TokenDigest {
     let tokens =
         state.policy().identity(name.as_str()).into_iter().flat_map(|identity| &identity.tokens);
     // A missing token is reported later, after the caller's permission has been checked.
@@ -52,7 +52,7 @@ pub(super) fn find_token_digest(state: &State, name: &SubjectName, id: &str) -> 
     digest.unwrap_or(TokenDigest([0; 32]))
 }
 
-pub(super) fn members_from(texts: &[String]) -> Result<Vec<SubjectName>, Status> {
+pub(super) fn members_from(texts: &[String]) -> Result<Vec<IdentityName>, Status> {
     if texts.len() > GROUP_CHANGE_MAX {
         return Err(invalid(format_args!("specify at most {GROUP_CHANGE_MAX} members at a time")));
     }
@@ -69,9 +69,9 @@ pub(super) fn expiry_to_nanos(until: Timestamp) -> i64 {
 }
 
 pub(super) fn decode_binding(binding: Option<v1::Binding>) -> Result<Binding, Status> {
-    let v1::Binding { subject, role, names, until } = binding.unwrap_or_default();
+    let v1::Binding { identity, role, names, until } = binding.unwrap_or_default();
     Ok(Binding {
-        subject: name_from(&subject)?,
+        identity: name_from(&identity)?,
         role: Role::parse(&role).map_err(invalid)?,
         names: Names::parse(&names).map_err(invalid)?,
         until: expiry_from_nanos(until),
@@ -80,7 +80,7 @@ pub(super) fn decode_binding(binding: Option<v1::Binding>) -> Result<Binding, St
 
 pub(super) fn encode_binding(binding: &Binding) -> v1::Binding {
     v1::Binding {
-        subject: binding.subject.to_string(),
+        identity: binding.identity.to_string(),
         role: binding.role.to_string(),
         names: binding.names.to_string(),
         until: expiry_to_nanos(binding.until),
@@ -142,34 +142,34 @@ fn format_login(state: &State, login: &Login) -> String {
 }
 
 /// Describes an identity or group, limited to what the caller may see. A caller whose permissions cover
-/// only some names, such as a team lead, sees only the bindings within those names and the subjects
+/// only some names, such as a team lead, sees only the bindings within those names and the identities
 /// that have them.
-pub(super) fn encode_subject(
+pub(super) fn encode_identity(
     state: &State,
     permissions: &Permissions,
-    name: &SubjectName,
+    name: &IdentityName,
     now: Timestamp,
-) -> Option<v1::Subject> {
+) -> Option<v1::Identity> {
     let is_visible = |binding: &&Binding| {
         now < binding.until && permissions.may(Verb::See, Kind::Access, binding.names.as_str())
     };
     let bindings = state.policy().bindings_of(name.as_str()).iter().filter(is_visible);
     let identity = state.policy().identity(name.as_str());
-    let subject = v1::Subject {
+    let message = v1::Identity {
         name: name.to_string(),
         is_group: identity.is_none(),
         bindings: bindings.map(encode_binding).collect(),
-        ..v1::Subject::default()
+        ..v1::Identity::default()
     };
 
     let can_see_all = permissions.may(Verb::See, Kind::Access, "*");
     let Some(identity) = identity.filter(|_| can_see_all) else {
-        let is_listed = !subject.bindings.is_empty() || can_see_all && !name.is_built_in();
-        return is_listed.then_some(subject);
+        let is_listed = !message.bindings.is_empty() || can_see_all && !name.is_built_in();
+        return is_listed.then_some(message);
     };
 
     let sessions = state.policy().sessions_of(identity, now);
-    Some(v1::Subject {
+    Some(v1::Identity {
         id: identity.id.to_string(),
         groups: identity.groups.iter().map(ToString::to_string).collect(),
         logins: identity.logins.iter().map(|login| format_login(state, login)).collect(),
@@ -181,6 +181,6 @@ pub(super) fn encode_subject(
             .invitation
             .filter(|invitation| now < invitation.until)
             .map_or(0, |invitation| nanos(invitation.until)),
-        ..subject
+        ..message
     })
 }
