@@ -2,9 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use coffer_core::number::saturate;
+
 /// Returns the current Unix time in nanoseconds, or 0 if the clock is set before 1970.
 #[expect(clippy::disallowed_methods, reason = "this is the only place that reads the clock")]
 pub(crate) fn now_ns() -> i64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
+    saturate::<i64>(elapsed.as_nanos())
 }

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use coffer_core::number::saturate;
 use coffer_shared::variables::variable_name;
 
 use crate::human::os_error;
@@ -53,7 +54,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
 
 /// Reads at most one byte past the limit, which is enough to detect an oversized file.
 fn read_text(path: &Path) -> io::Result<String> {
-    let limit = u64::try_from(ENV_FILE_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
+    let limit = saturate::<u64>(ENV_FILE_BYTES_MAX).saturating_add(1);
     let mut text = String::new();
     File::open(path)?.take(limit).read_to_string(&mut text)?;
     Ok(text)

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 
 use crate::human::os_error;
@@ -38,7 +39,7 @@ pub(crate) enum DirError {
 pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>, DirError> {
     let files = regular_files(dir)?;
     let too_large = |bytes| DirError::TooLarge { dir: dir.to_owned(), bytes };
-    let limit = u64::try_from(REQUEST_BYTES_MAX).unwrap_or(u64::MAX);
+    let limit = saturate::<u64>(REQUEST_BYTES_MAX);
     let reported_bytes = files.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
     if reported_bytes > limit {
         return Err(too_large(reported_bytes));
@@ -49,7 +50,7 @@ pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>,
     for (name, _) in files {
         let value = Plaintext::read_or_prompt(class, &name, Some(&dir.join(&name)))?;
         // Check the total size again, since a file may have grown or reported the wrong size.
-        read_bytes += u64::try_from(value.size_bytes()).unwrap_or(u64::MAX);
+        read_bytes += saturate::<u64>(value.size_bytes());
         if read_bytes > limit {
             return Err(too_large(read_bytes));
         }

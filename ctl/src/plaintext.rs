@@ -10,6 +10,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use coffer_core::keys::seal;
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::secret::password;
 use zeroize::Zeroizing;
@@ -98,7 +99,7 @@ impl Plaintext {
         // lets the read detect the end of the file without growing the buffer.
         let size_hint = source.metadata().map_or(0, |metadata| metadata.len().saturating_add(1));
         let bytes_max = READ_LIMIT_FACTOR * (value_bytes_max(class) + 1);
-        match read_bounded(source, usize::try_from(size_hint).unwrap_or(usize::MAX), bytes_max) {
+        match read_bounded(source, saturate::<usize>(size_hint), bytes_max) {
             Ok(bytes) => Self::with_size_check(class, name, bytes),
             Err(error) => Err(ReadError::Read { file, reason: os_error(&error) }),
         }
@@ -185,7 +186,7 @@ impl From<seal::Plaintext> for Plaintext {
 pub(crate) fn read_file(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let source = if path == Path::new("-") { stdin()? } else { File::open(path)? };
     let size_hint = source.metadata()?.len().saturating_add(1);
-    read_bounded(source, usize::try_from(size_hint).unwrap_or(usize::MAX), bytes_max)
+    read_bounded(source, saturate::<usize>(size_hint), bytes_max)
 }
 
 /// Opens standard input, bypassing the standard library's buffer, which is never wiped.

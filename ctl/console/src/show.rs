@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -39,7 +40,7 @@ pub(crate) fn count(value: u64, noun: &str) -> String {
 
 /// Formats the length of a list as `count` does.
 pub(crate) fn count_of<T>(items: &[T], noun: &str) -> String {
-    count(items.len().try_into().unwrap_or(u64::MAX), noun)
+    count(saturate::<u64>(items.len()), noun)
 }
 
 /// Formats an approximate duration, such as `3 days`.

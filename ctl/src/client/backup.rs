@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use coffer_core::number::saturate;
 use coffer_proto::client::{self, Method};
 use coffer_proto::codec::Decode;
 use coffer_proto::{api, v1};
@@ -75,7 +76,7 @@ impl Iterator for FileChunks {
             return Some(Wiped(first));
         }
         let mut data = Vec::new();
-        let max_bytes = u64::try_from(BACKUP_CHUNK_BYTES).unwrap_or(u64::MAX);
+        let max_bytes = saturate::<u64>(BACKUP_CHUNK_BYTES);
         match self.file.by_ref().take(max_bytes).read_to_end(&mut data) {
             Ok(0) => None,
             Ok(_) => Some(Wiped(v1::BackupPiece { data, ..v1::BackupPiece::default() })),

@@ -11,6 +11,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use coffer_backup::Key;
+use coffer_core::number::saturate;
 use coffer_proto::v1::BackupPiece;
 use serde_json::json;
 
@@ -86,7 +87,7 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     let (header, mut bytes) = client.save_backup(recipients, passphrase, args.stale).await?;
     let mut length = 0_u64;
     while let Some(chunk) = bytes.next().await? {
-        length += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+        length += saturate::<u64>(chunk.len());
         target.write(&chunk)?;
     }
 

@@ -10,6 +10,8 @@ mod tasks;
 
 use std::path::{Path, PathBuf};
 
+use coffer_core::number::saturate;
+
 use crate::args::cert::CertCommand;
 use crate::client::{Client, Labels};
 use crate::commands::ca::print_pem;
@@ -94,5 +96,5 @@ fn format_relative_time(secs: u64) -> String {
 }
 
 fn nanos(secs: u64) -> i64 {
-    i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(human::NS_PER_SEC)
+    saturate::<i64>(secs).saturating_mul(human::NS_PER_SEC)
 }

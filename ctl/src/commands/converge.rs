@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use coffer_core::service::task::TaskState;
 use coffer_core::service::{Cause, Progress as Stage, RestartCondition};
 use coffer_proto::v1::Task;
@@ -143,7 +144,7 @@ impl Progress {
 
         let up = tasks.iter().filter(|task| is_up(service, task));
         let ready: BTreeSet<String> = up.map(Task::slot_or_node).collect();
-        let ready = u64::try_from(ready.len()).unwrap_or(u64::MAX).min(desired);
+        let ready = saturate::<u64>(ready.len()).min(desired);
         let ready = service.job.map_or(ready, |job| job.completed);
         self.is_complete = ready == desired && service.job.is_none();
 

@@ -3,6 +3,7 @@
 mod report;
 mod rotate;
 
+use coffer_core::number::saturate;
 use coffer_core::words::truncated_list;
 use coffer_proto::v1::ItemState;
 use coffer_shared::wording::exposure::holders;
@@ -200,7 +201,7 @@ async fn confirm_matches(host: &Host, request: &mut ChangeCaseRequest) -> Result
         out::line(format_args!("  {}", out::printable(name)))?;
     }
 
-    let listed = u64::try_from(response.changed.len()).unwrap_or(u64::MAX);
+    let listed = saturate::<u64>(response.changed.len());
     match response.changed_count.saturating_sub(listed) {
         // Leave out any item that appears during the prompt.
         0 => request.items = response.changed,

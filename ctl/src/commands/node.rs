@@ -3,6 +3,7 @@
 mod pretty;
 mod renew;
 
+use coffer_core::number::saturate;
 use coffer_proto::api;
 use coffer_proto::v1::{
     Availability, ConfirmNodeRequest, ListNodesResponse, ManagerStatus, Node, NodeRole,
@@ -233,7 +234,7 @@ async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Failure> {
     if quiet {
         return Ok(out::line(token)?);
     }
-    let lifetime = i64::try_from(ttl).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
+    let lifetime = saturate::<i64>(ttl).saturating_mul(1_000_000_000);
     let lifetime = human::duration(lifetime).to_lowercase();
     out::line(format_args!(
         "Node {id} can rejoin automatically for {lifetime}, using its existing files."

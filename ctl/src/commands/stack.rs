@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_service_spec::Service;
 use zeroize::Zeroizing;
@@ -131,7 +132,7 @@ fn read_files(args: &ComposeArgs) -> Result<Vec<File>, StackError> {
     let read = |name: &String| {
         let mut text = Zeroizing::new(String::new());
         // Read one extra byte to detect oversized files.
-        let bytes_max = u64::try_from(COMPOSE_BYTES_MAX + 1).unwrap_or(u64::MAX);
+        let bytes_max = saturate::<u64>(COMPOSE_BYTES_MAX + 1);
         let result = if name == "-" {
             std::io::stdin().take(bytes_max).read_to_string(&mut text)
         } else {

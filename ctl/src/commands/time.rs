@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
+use coffer_core::number::saturate;
 use coffer_core::time::{Timestamp, format_approximate_duration};
 use coffer_proto::api;
 use coffer_proto::v1::time_request::Change;
@@ -118,7 +119,7 @@ fn describe_revived_credentials(time: &TimeResponse) -> String {
         let description = out::printable(&credential.description);
         format!("  {description}, until {}", date(credential.expires_at))
     }));
-    let listed = u64::try_from(time.revived.len()).unwrap_or(u64::MAX);
+    let listed = saturate::<u64>(time.revived.len());
     if time.revived_count > listed {
         lines.push(format!("  and {} more", time.revived_count - listed));
     }

@@ -7,6 +7,7 @@ use std::num::NonZero;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use coffer_core::number::saturate;
 use coffer_core::service::TaskSpec;
 use coffer_fusefs::File;
 use coffer_os::per_key::PerKey;
@@ -78,7 +79,7 @@ pub(super) struct OverBudget {
 
 impl Budget {
     pub fn new(bytes: u64) -> Self {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let bytes = saturate::<usize>(bytes);
         Self { bytes, used: Arc::default(), queues: Arc::default() }
     }
 
@@ -179,14 +180,14 @@ impl Drop for Charge {
 
 /// Returns the cost of a task without its files. `value_bytes` counts each of its values once.
 pub(super) fn task_cost(spec: &TaskSpec, value_bytes: usize) -> usize {
-    let spec_bytes = usize::try_from(spec.memory_bytes()).unwrap_or(usize::MAX);
+    let spec_bytes = saturate::<usize>(spec.memory_bytes());
     let certificate_bytes = spec.certificates.len() * SAVED_CERTIFICATE_BYTES;
     RING_BYTES + spec_bytes * SPEC_COPIES + value_bytes * VALUE_COPIES + certificate_bytes
 }
 
 /// Returns the cost of a volume without its files. It has no output, and no copy in the supervisor.
 pub(super) fn volume_cost(spec: &TaskSpec, value_bytes: usize) -> usize {
-    let spec_bytes = usize::try_from(spec.memory_bytes()).unwrap_or(usize::MAX);
+    let spec_bytes = saturate::<usize>(spec.memory_bytes());
     (spec_bytes + value_bytes) * FILE_COPIES
         + spec.certificates.len() * 2 * CERTIFICATE_HEADROOM_BYTES
 }

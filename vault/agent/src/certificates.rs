@@ -9,6 +9,7 @@ pub mod wire;
 use std::sync::Arc;
 
 use coffer_core::id::ServiceId;
+use coffer_core::number::saturate;
 use coffer_core::service::CertificateGrant;
 use coffer_core::time::Timestamp;
 use coffer_fusefs::{File, FileName};
@@ -112,7 +113,7 @@ impl CertificateSet {
                 object: service.to_string(),
                 version: self.version.into(),
                 inputs_hash: self.created_at.nanos(),
-                modified_ns: i64::try_from(self.created_at.nanos()).unwrap_or(i64::MAX),
+                modified_ns: saturate(self.created_at.nanos()),
                 content: Arc::clone(content),
             })
         };
@@ -191,7 +192,7 @@ pub(crate) fn public_file(volume: ServiceId, name: &str, text: &str) -> Result<F
         object: volume.to_string(),
         version: version_of(text).into(),
         inputs_hash: 0,
-        modified_ns: i64::try_from(coffer_os::clock::now().nanos()).unwrap_or(i64::MAX),
+        modified_ns: saturate(coffer_os::clock::now().nanos()),
         content: content
             .map_err(|error| RunError::Certificate(name.to_owned(), error.to_string()))?,
     })

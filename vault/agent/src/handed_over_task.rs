@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldDigest;
 use coffer_core::service::TaskSpec;
@@ -181,7 +182,7 @@ impl SavedTaskRecord {
             certificates: certificates.iter().map(encode_certificate).collect(),
         });
 
-        let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
+        let length = saturate::<u64>(message.len()).to_le_bytes();
         let mut parts = vec![&length[..], &message];
         parts.extend(values.values().map(|value| value.content.expose()));
         for certificate in certificates {
@@ -272,7 +273,7 @@ fn encode_certificate(certificate: &HeldCertificate) -> wire::HeldCertificate {
         chain: set.chain().to_owned(),
         roots: set.roots().to_owned(),
         created_at: set.created_at.nanos(),
-        key_bytes: u64::try_from(set.key.len()).unwrap_or(u64::MAX),
+        key_bytes: saturate(set.key.len()),
     };
     wire::HeldCertificate {
         current: Some(set(&certificate.current)),
@@ -330,7 +331,7 @@ fn encode_value((key, value): (&ValueKey, &Value)) -> wire::TaskValue {
         field: key.field.map(|field| field.0),
         created_at: value.created_at.nanos(),
         is_template: value.is_template,
-        bytes: u64::try_from(value.content.expose().len()).unwrap_or(u64::MAX),
+        bytes: saturate(value.content.expose().len()),
     }
 }
 

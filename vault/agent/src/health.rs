@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coffer_core::limits::HEALTH_TIME_NS_MIN;
+use coffer_core::number::saturate;
 use coffer_core::service::{Checks, Health, Verdict};
 use coffer_runner::{Engine, ProbeOutcome, Prober};
 use serde_json::Value;
@@ -64,7 +65,7 @@ async fn run_checks(
     sender: watch::Sender<HealthState>,
 ) {
     let start = Instant::now();
-    let elapsed_ns = || u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    let elapsed_ns = || saturate::<u64>(start.elapsed().as_nanos());
     let mut checks = if was_healthy { Checks::healthy() } else { Checks::default() };
 
     loop {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::TaskId;
+use coffer_core::number::saturate;
 use coffer_os::clock;
 use coffer_runner::output::{Line, OutputRing, RingLimits, Stream};
 use parking_lot::Mutex;
@@ -152,8 +153,7 @@ impl Logs {
         tasks: impl Fn() -> TaskSelection,
         lines: mpsc::Sender<LogLine>,
     ) {
-        let tail =
-            range.tail.map_or(usize::MAX, |lines| usize::try_from(lines).unwrap_or(usize::MAX));
+        let tail = range.tail.map_or(usize::MAX, saturate::<usize>);
         let mut changes = self.changes();
         let mut ends = BTreeMap::new();
 

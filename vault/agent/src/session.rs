@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coffer_core::limits::{ASSIGNMENT_BYTES_MAX, MANAGERS_LISTED_MAX, NODE_MESSAGE_BYTES_MAX};
 use coffer_core::node::{Availability, Role, WorkerDescription};
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_proto::ErrorReason;
 use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
@@ -36,7 +37,6 @@ pub struct SessionUpdate {
 
 fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
     let machine = &worker.machine;
-    let to_signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     swarmkit::NodeDescription {
         hostname: worker.hostname.clone(),
         platform: Some(swarmkit::Platform {
@@ -44,8 +44,8 @@ fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
             os: machine.os.clone(),
         }),
         resources: Some(swarmkit::Resources {
-            nano_cpus: to_signed(machine.nano_cpus),
-            memory_bytes: to_signed(machine.memory_bytes),
+            nano_cpus: saturate::<i64>(machine.nano_cpus),
+            memory_bytes: saturate::<i64>(machine.memory_bytes),
         }),
         engine: Some(swarmkit::EngineDescription {
             engine_version: worker.engine_version.clone(),

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use coffer_core::id::ObjectId;
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::service::{Grant, RunAs, TaskSpec};
@@ -182,7 +183,7 @@ fn build_file(
         object: grant.object.to_string(),
         version: u64::from(version),
         inputs_hash,
-        modified_ns: i64::try_from(value.created_at.nanos()).unwrap_or(i64::MAX),
+        modified_ns: saturate(value.created_at.nanos()),
         content: value.content,
     })
 }

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use coffer_core::number::saturate;
+
 use super::rescue::{self, Caller};
 use super::{Record, Settings};
 
@@ -65,7 +67,7 @@ impl Pacer {
         self.total_bytes += bytes;
         if let Some(bytes_left) = bytes_left.filter(|_| is_new) {
             let records_left = bytes_left / bytes;
-            let cost = self.keep / u32::try_from(records_left.max(1)).unwrap_or(u32::MAX);
+            let cost = self.keep / saturate::<u32>(records_left.max(1));
             usage.spent_until =
                 usage.spent_until.max(self.started_at.elapsed()).saturating_add(cost);
         }

@@ -8,6 +8,7 @@ use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::audit::{ClusterAction, Log};
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::name::Folded;
+use coffer_core::number::saturate;
 use coffer_core::state::command::{Actor, ObjectKind};
 use coffer_core::state::event::{Event, EventAction};
 use coffer_core::time::Timestamp;
@@ -179,7 +180,7 @@ impl Record {
 
     /// Estimates the space that the record takes on disk.
     pub(super) fn stored_bytes(&self) -> u64 {
-        u64::try_from(self.encode(&[0; 32]).len() + ENTRY_HEADER_BYTES).unwrap_or(u64::MAX)
+        saturate(self.encode(&[0; 32]).len() + ENTRY_HEADER_BYTES)
     }
 
     /// Returns whether this record equals `other`, apart from the time and count.
@@ -250,7 +251,7 @@ impl Record {
         for object in &self.touched {
             bytes.extend_from_slice(object.as_bytes());
         }
-        bytes.push(u8::try_from(self.issued.len()).unwrap_or(u8::MAX));
+        bytes.push(saturate::<u8>(self.issued.len()));
         for issued in &self.issued {
             put_short(&mut bytes, &issued.encode());
         }
@@ -360,11 +361,11 @@ fn replace_controls(text: String) -> String {
 }
 
 fn put_count(bytes: &mut Vec<u8>, count: usize) {
-    bytes.extend_from_slice(&u16::try_from(count).unwrap_or(u16::MAX).to_le_bytes());
+    bytes.extend_from_slice(&saturate::<u16>(count).to_le_bytes());
 }
 
 fn put_short(bytes: &mut Vec<u8>, part: &[u8]) {
-    bytes.push(u8::try_from(part.len()).unwrap_or(u8::MAX));
+    bytes.push(saturate::<u8>(part.len()));
     bytes.extend_from_slice(part);
 }
 

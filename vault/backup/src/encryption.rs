@@ -9,6 +9,7 @@ use std::rc::Rc;
 use age::secrecy::SecretString;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 use coffer_core::limits::{BACKUP_RECIPIENTS_MAX, PASSPHRASE_BYTES_MIN};
+use coffer_core::number::saturate;
 use zeroize::Zeroizing;
 
 /// The scrypt cost as a power of two. This is age's default, which takes about a second and 256
@@ -197,7 +198,7 @@ impl<R: Read> Read for LimitedReader<R> {
         let remaining = self.left.get();
         let bytes_read = self.file.by_ref().take(remaining).read(buffer)?;
         if remaining != u64::MAX {
-            self.left.set(remaining.saturating_sub(u64::try_from(bytes_read).unwrap_or(u64::MAX)));
+            self.left.set(remaining.saturating_sub(saturate::<u64>(bytes_read)));
         }
         Ok(bytes_read)
     }

@@ -9,6 +9,7 @@ use std::io::Read;
 
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::{self, DataKey, Epoch, KEY_BYTES, Kind, SealContext, Sealed};
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_proto::stored::snapshot_record::Record;
 use coffer_proto::{bound, stored, v1};
@@ -86,7 +87,7 @@ impl From<Header> for v1::BackupHeader {
             node_id: header.node.to_string(),
             recovery_epoch: header.recovery_epoch,
             index: header.index,
-            taken_at: i64::try_from(header.taken_at.nanos()).unwrap_or(i64::MAX),
+            taken_at: saturate(header.taken_at.nanos()),
             secrets: header.secrets,
             configs: header.configs,
             services: header.services,

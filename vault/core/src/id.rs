@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::number::saturate;
+
 /// The number of random bytes needed for one ID.
 pub const ENTROPY_BYTES: usize = 17;
 const LEN: usize = 25;
@@ -99,7 +101,7 @@ fn divide(number: &mut [u32; 5]) -> u64 {
     for limb in number {
         // The value is below 36^5 * 2^32, so nothing overflows and the quotient fits in a limb.
         let value = remainder.wrapping_shl(32) | u64::from(*limb);
-        *limb = u32::try_from(value.wrapping_div(FIVE_DIGITS)).unwrap_or(u32::MAX);
+        *limb = saturate::<u32>(value.wrapping_div(FIVE_DIGITS));
         remainder = value.wrapping_rem(FIVE_DIGITS);
     }
     remainder

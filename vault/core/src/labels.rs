@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::limits::{LABEL_BYTES_MAX, LABELS_MAX};
+use crate::number::saturate;
 
 /// The memory overhead of one label: two `String`s and their map entry.
 const PAIR_BYTES: usize = 96;
@@ -58,7 +59,7 @@ impl Labels {
         let bytes = self.0.as_ref().map_or(0, |pairs| {
             pairs.map.len().saturating_mul(PAIR_BYTES).saturating_add(pairs.text_bytes)
         });
-        u64::try_from(bytes).unwrap_or(u64::MAX)
+        saturate::<u64>(bytes)
     }
 }
 

@@ -31,6 +31,7 @@ pub mod labels;
 pub mod limits;
 pub mod name;
 pub mod node;
+pub mod number;
 pub mod placeholder;
 #[cfg(any(test, feature = "planted"))]
 pub mod planted;

@@ -20,6 +20,7 @@ use crate::keys::seal::Sealed;
 use crate::labels::Labels;
 use crate::limits::{VERSIONS_KEPT_DEFAULT, VERSIONS_KEPT_MAX};
 use crate::name::{Folded, Named, SecretName};
+use crate::number::saturate;
 pub use crate::secret::class::Class;
 use crate::secret::fields::Form;
 use crate::time::Timestamp;
@@ -325,7 +326,7 @@ impl Secret {
     }
 
     fn surplus(&self, limit: VersionLimit) -> usize {
-        let limit = usize::try_from(limit.versions()).unwrap_or(usize::MAX);
+        let limit = saturate::<usize>(limit.versions());
         self.versions.len().saturating_sub(limit)
     }
 
@@ -354,15 +355,12 @@ impl Secret {
 pub(crate) fn object_bytes(name: &SecretName, labels: &Labels) -> u64 {
     // The fixed part includes room for a plain name.
     let path_bytes = if name.is_path() { name.as_str().len() } else { 0 };
-    labels
-        .memory_bytes()
-        .saturating_add(u64::try_from(path_bytes).unwrap_or(u64::MAX))
-        .saturating_add(500)
+    labels.memory_bytes().saturating_add(saturate::<u64>(path_bytes)).saturating_add(500)
 }
 
 /// Estimates the memory usage of one version.
 pub(crate) fn version_bytes(sealed: &Sealed, form: &Form) -> u64 {
-    let text_bytes = u64::try_from(sealed.text.len()).unwrap_or(u64::MAX);
+    let text_bytes = saturate::<u64>(sealed.text.len());
     text_bytes.saturating_add(form.memory_bytes()).saturating_add(100)
 }
 

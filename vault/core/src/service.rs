@@ -20,6 +20,7 @@ use crate::limits::{
 };
 use crate::name::{Folded, Named, SecretName, ServiceName};
 use crate::node::Node;
+use crate::number::saturate;
 use crate::secret::{Class, Meta};
 use crate::service::task::Claim;
 use crate::template::{Template, TemplateError};
@@ -289,7 +290,7 @@ impl ServiceSpec {
     /// Estimates the spec's memory usage.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = size_of::<Self>().saturating_add(self.placement.memory_bytes());
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        let bytes = saturate::<u64>(bytes);
         bytes.saturating_add(self.labels.memory_bytes()).saturating_add(self.task.memory_bytes())
     }
 
@@ -377,7 +378,7 @@ impl TaskSpec {
         let bytes = bytes.fold(size_of::<Self>(), usize::saturating_add);
         let grants = self.grants.iter().map(Grant::memory_bytes);
         let grants = grants.chain(self.certificates.iter().map(CertificateGrant::memory_bytes));
-        grants.fold(u64::try_from(bytes).unwrap_or(u64::MAX), u64::saturating_add)
+        grants.fold(saturate::<u64>(bytes), u64::saturating_add)
     }
 
     fn validate(&self) -> Result<(), SpecError> {

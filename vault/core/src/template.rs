@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use crate::id::TaskId;
 use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_QUICK_WORK_MAX, TEMPLATE_WORK_MAX};
+use crate::number::saturate;
 use crate::secret::Class;
 use crate::service::task::TaskMetadata;
 pub use format::{FormatError, FormatTemplate};
@@ -183,7 +184,7 @@ impl Template {
         work: &WorkBudget,
     ) -> Result<Vec<u8>, TemplateError> {
         // Charge for the service's labels, because they are copied into the template's input.
-        let labels = usize::try_from(data.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
+        let labels = saturate::<usize>(data.facts.labels.memory_bytes());
         work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
         Evaluator::new(&self.named, resolver, work).render(&self.nodes, data.value())
     }

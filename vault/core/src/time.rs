@@ -4,6 +4,8 @@ use std::fmt;
 
 use time::{Date, Month, OffsetDateTime};
 
+use crate::number::saturate;
+
 /// Nanoseconds since the Unix epoch. The range extends to the year 2554.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(u64);
@@ -78,7 +80,7 @@ impl Timestamp {
 
     /// Like `since`, but negative if `other` is later.
     pub fn signed_since(self, other: Self) -> i64 {
-        let distance = i64::try_from(self.distance(other)).unwrap_or(i64::MAX);
+        let distance = saturate::<i64>(self.distance(other));
         if self < other { distance.saturating_neg() } else { distance }
     }
 

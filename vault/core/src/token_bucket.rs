@@ -1,6 +1,8 @@
 //! A token bucket that allows a burst and then refills at a fixed rate. Operations that cannot be
 //! rejected may take more tokens than the bucket holds.
 
+use crate::number::saturate;
+
 /// How far time must move backward to count as a clock adjustment. Smaller steps are treated as
 /// clock readings that arrived out of order.
 const REORDERED_SECS: u64 = 60;
@@ -51,7 +53,7 @@ impl TokenBucket {
 
     /// Takes tokens, overdrawing the bucket if necessary.
     pub fn take(&mut self, count: usize) {
-        self.spent = self.spent.saturating_add(u64::try_from(count).unwrap_or(u64::MAX));
+        self.spent = self.spent.saturating_add(saturate::<u64>(count));
     }
 
     fn fill(&mut self, now_secs: u64) {

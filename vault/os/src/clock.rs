@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::cluster::stamp::{ClockReading, Stamper, Times};
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
@@ -15,7 +16,7 @@ use super::simulation;
 pub fn now() -> Timestamp {
     let since_epoch =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    Timestamp::from_nanos(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
+    Timestamp::from_nanos(saturate::<u64>(since_epoch.as_nanos()))
 }
 
 /// Returns the time from `now` until `then`, or zero if `then` has passed.
@@ -26,7 +27,7 @@ pub fn between(now: Timestamp, then: Timestamp) -> Duration {
 /// Returns monotonic nanoseconds since an arbitrary point, including time spent suspended.
 fn steady_ns() -> u64 {
     if let Some(simulation) = simulation::simulation() {
-        return u64::try_from(simulation.steady().as_nanos()).unwrap_or(u64::MAX);
+        return saturate::<u64>(simulation.steady().as_nanos());
     }
     let now = clock_gettime(ClockId::Boottime);
     let secs = u64::try_from(now.tv_sec).unwrap_or_default();
@@ -59,7 +60,7 @@ impl Stamps {
 
     /// Records the time that another manager read during a `round_trip` that has just ended.
     pub fn record_peer(&self, raft_id: u64, time: Timestamp, round_trip: Duration) {
-        let error_ns = u64::try_from(round_trip.as_nanos().div_ceil(2)).unwrap_or(u64::MAX);
+        let error_ns = saturate::<u64>(round_trip.as_nanos().div_ceil(2));
         let reading = ClockReading { wall: time.plus(error_ns), steady_ns: steady_ns() };
         self.0.lock().record_peer(raft_id, reading, error_ns);
     }

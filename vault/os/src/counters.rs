@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use parking_lot::Mutex;
 
 /// A monotonic counter.
@@ -61,7 +62,7 @@ pub struct Histogram {
 impl Histogram {
     /// Records a sample.
     pub fn record(&self, elapsed: Duration) {
-        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        let micros = saturate::<u64>(elapsed.as_micros());
         let bucket = FLUSH_MICROS.partition_point(|bound| *bound < micros);
         if let Some(count) = self.counts.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_core::node::handover::Fitness;
+use coffer_core::number::saturate;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -50,7 +51,7 @@ impl Followers {
     /// Returns the milliseconds since a follower last made progress.
     pub(crate) fn stuck_millis(&self, raft_id: u64) -> Option<u64> {
         let progressed_at = self.0.lock().get(&raft_id)?.progressed_at?;
-        Some(u64::try_from(progressed_at.elapsed().as_millis()).unwrap_or(u64::MAX))
+        Some(saturate::<u64>(progressed_at.elapsed().as_millis()))
     }
 
     pub(crate) fn record_snapshot_piece(&self, raft_id: u64, pieces: usize) {

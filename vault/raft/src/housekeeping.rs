@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use coffer_os::error_chain::chain;
 use coffer_os::simulation;
 use openraft::Raft;
@@ -96,7 +97,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
         let appended = log.appended_bytes();
         let interval_bytes = snapshot_interval_bytes(views.borrow().state.memory_bytes());
         let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / segment_bytes;
-        let segments = u64::try_from(log.segments()).unwrap_or(u64::MAX);
+        let segments = saturate::<u64>(log.segments());
         let is_long = segments > SEGMENTS_MAX.saturating_add(extra_segments);
 
         let since_snapshot = appended.saturating_sub(bytes_at_snapshot);

@@ -8,6 +8,7 @@ use coffer_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
 use coffer_core::node::KeyPin;
 use coffer_core::node::election::ElectionTimeout;
 use coffer_core::node::manager_list::ListedManager;
+use coffer_core::number::saturate;
 use coffer_os::clock::Stamps;
 use coffer_tls::Dialer;
 use openraft::async_runtime::{Instant, WatchReceiver};
@@ -187,7 +188,7 @@ pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64
 
     loop {
         sleep(CHECK_EVERY).await;
-        let elapsed = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let elapsed = saturate::<u64>(start.elapsed().as_millis());
         let responders = responded_within(raft, elapsed);
         if responders.is_superset(&expected) || elapsed >= limit {
             return responders;
@@ -271,7 +272,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
             .get(id)
             .copied()
             .flatten()
-            .map(|acked_at| u64::try_from(acked_at.elapsed().as_millis()).unwrap_or(u64::MAX)),
+            .map(|acked_at| saturate::<u64>(acked_at.elapsed().as_millis())),
     });
 
     RaftStatus {
@@ -282,7 +283,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         applied_index: metrics.last_applied.map_or(0, |id| id.index()),
         snapshot_index: metrics.snapshot.map_or(0, |id| id.index()),
         millis_since_quorum: metrics.last_quorum_acked.map(|acked_at| {
-            let millis = u64::try_from(acked_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let millis = saturate::<u64>(acked_at.elapsed().as_millis());
             if is_only_voter(raft, &metrics.membership_config) { 0 } else { millis }
         }),
         is_changing: membership.get_joint_config().len() > 1,

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use coffer_core::number::saturate;
 use coffer_storage::log::{
     self, KeySwitchHandle, LogError, LogKey, LogReader, TornTail, WriterHooks,
 };
@@ -57,7 +58,7 @@ pub(super) fn open_log(
     let mut decode_error = None;
     let mut visit = |position: log::Position, bytes: &[u8]| {
         if applied.is_none_or(|applied| position.index > applied) {
-            unapplied_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+            unapplied_bytes += saturate::<u64>(bytes.len());
             decode_error = decode_error.take().or_else(|| decode_entry(position, bytes).err());
         }
     };

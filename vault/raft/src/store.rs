@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 #[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_core::time::Timestamp;
@@ -399,7 +400,7 @@ impl Cache {
         let first_cached =
             self.entries.front().map_or(u64::MAX, |oldest| oldest.entry.log_id.index());
         let from_disk = range.start..range.end.min(first_cached);
-        let skip = usize::try_from(range.start.saturating_sub(first_cached)).unwrap_or(usize::MAX);
+        let skip = saturate::<usize>(range.start.saturating_sub(first_cached));
         let mut bytes = 0_usize;
         let in_range = self.entries.iter().skip(skip).take_while(|cached| {
             let is_within_limit = bytes == 0 || bytes.saturating_add(cached.bytes) <= bytes_max;

@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 
+use coffer_core::number::saturate;
+
 /// The line that stands for those that are gone.
 pub const GAP: &str = "[coffer: lines were dropped here]";
 
@@ -99,13 +101,13 @@ impl OutputRing {
 
     /// Returns the last `count` lines, oldest first, as `since` does.
     pub fn tail(&self, count: usize) -> impl Iterator<Item = &Line> {
-        self.since(self.next_position.saturating_sub(count.try_into().unwrap_or(u64::MAX)))
+        self.since(self.next_position.saturating_sub(saturate::<u64>(count)))
     }
 
     /// Returns the lines from `position` onward, with one marker for those that have been dropped.
     pub fn since(&self, position: u64) -> impl Iterator<Item = &Line> {
         let first = self.next_position.saturating_sub(self.lines.len().try_into().unwrap_or(0));
-        let skipped = usize::try_from(position.saturating_sub(first)).unwrap_or(usize::MAX);
+        let skipped = saturate::<usize>(position.saturating_sub(first));
         let gap = self.gap.as_ref().filter(|gap| gap.position >= position);
         gap.into_iter().chain(self.lines.iter().skip(skipped))
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use rustix::io::Errno;
 use thiserror::Error;
 use tokio::net::UnixStream;
@@ -269,7 +270,7 @@ impl StopHandle {
     /// deadline applies.
     pub async fn stop(&self, signal: i32, grace: Duration) -> Result<(), StopError> {
         let signal = parse_signal(signal)?;
-        let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
+        let grace_ms = saturate::<u64>(grace.as_millis());
         self.send_request(Request::Stop { signal, grace_ms }).await
     }
 

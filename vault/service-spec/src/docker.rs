@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use coffer_core::labels::Labels;
 use coffer_core::name::{ServiceName, VariableName};
+use coffer_core::number::saturate;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionLabel, VersionRef};
 use coffer_core::service::{
@@ -42,7 +43,7 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
     // the change replaces no task. Otherwise, clients would see the old status and not wait for the
     // new change.
     let is_stale = |update: &&Update| {
-        let ended_at = update.ended_at.map(|time| i64::try_from(time.nanos()).unwrap_or(i64::MAX));
+        let ended_at = update.ended_at.map(|time| saturate::<i64>(time.nanos()));
         ended_at.is_some_and(|ended_at| ended_at < service.updated_at)
     };
     let update = service.update.as_ref().filter(|update| !is_stale(update));
@@ -473,7 +474,7 @@ fn read_health(json: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError>
     Ok(Some(Health {
         interval_ns: number_or("Interval", default.interval_ns)?,
         timeout_ns: number_or("Timeout", default.timeout_ns)?,
-        retries: u32::try_from(number_or("Retries", default.retries.into())?).unwrap_or(u32::MAX),
+        retries: saturate(number_or("Retries", default.retries.into())?),
         start_period_ns: number_or("StartPeriod", default.start_period_ns)?,
         start_interval_ns: number_or("StartInterval", default.start_interval_ns)?,
         ..default
@@ -549,7 +550,7 @@ fn read_restart(json: JsonObject<'_>) -> Result<RestartPolicy, RequestJsonError>
     Ok(RestartPolicy {
         condition,
         delay_ns: json.number("Delay")?.unwrap_or(default.delay_ns),
-        attempts_max: u32::try_from(attempts).unwrap_or(u32::MAX),
+        attempts_max: saturate(attempts),
         window_ns: json.number("Window")?.unwrap_or(0),
     })
 }

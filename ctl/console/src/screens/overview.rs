@@ -5,6 +5,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
+use coffer_core::number::saturate;
 use coffer_proto::v1::monitor_client::MonitorClient;
 use coffer_proto::v1::{self, Availability, ExpiryKind, NodeState};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -111,7 +112,7 @@ impl Overview {
     }
 
     fn unlisted_workers(&self) -> u64 {
-        let listed_count = u64::try_from(self.summary.workers.len()).unwrap_or(u64::MAX);
+        let listed_count = saturate::<u64>(self.summary.workers.len());
         self.summary.worker_count.saturating_sub(listed_count)
     }
 
@@ -131,7 +132,7 @@ impl Overview {
             name: "Root CA",
             url: "certificates".to_owned(),
             detail: "Signs the nodes' certificates",
-            at: i64::try_from(status.root_expiry).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC),
+            at: saturate::<i64>(status.root_expiry).saturating_mul(NS_PER_SEC),
         });
 
         let mut rows: Vec<_> = stored.chain(root).collect();

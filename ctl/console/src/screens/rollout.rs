@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use coffer_core::number::saturate;
 use coffer_core::service::holder::HolderState;
 use coffer_proto::v1::rollouts_client::RolloutsClient;
 use coffer_proto::v1::{
@@ -177,7 +178,7 @@ impl Row {
 
         // A volume's copy that is behind gets a reason, but no block, because it is not a holder.
         let holders = group.holders.iter().filter(|holder| holder.kind() != HolderKind::Volume);
-        let listed_count = u64::try_from(holders.clone().count()).unwrap_or(u64::MAX);
+        let listed_count = saturate::<u64>(holders.clone().count());
         let to_block = |holder: &RolloutHolder| Block {
             look: BlockStyle::of(holder, target),
             version: holder.held,

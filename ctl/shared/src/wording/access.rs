@@ -1,5 +1,6 @@
 //! Descriptions of identities and permissions.
 
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::{
     AccessRequest, Effect, Identity, PermissionHolder, Sample, TransferEffect, TransferPlan,
@@ -68,8 +69,7 @@ pub fn objects(effect: &Effect) -> String {
 
 pub fn format_sample(sample: &Sample) -> String {
     let first = sample.first.join(", ");
-    let omitted =
-        sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
+    let omitted = sample.count.saturating_sub(saturate::<u64>(sample.first.len()));
     match (sample.count, omitted, sample.is_truncated) {
         (0, _, false) => "none".to_owned(),
         (0, _, true) => "not counted".to_owned(),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::display;
 use crate::args::{ListArgs, PermissionArgs};
-use crate::client::{Client, Labels, PermissionHolder, Identity};
+use crate::client::{Client, Identity, Labels, PermissionHolder};
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::InspectFormat;

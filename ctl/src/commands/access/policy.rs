@@ -7,6 +7,7 @@ use std::path::Path;
 
 use coffer_core::access::{LineError, Names, PolicyFile};
 use coffer_core::limits::POLICY_FILE_BYTES_MAX;
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_proto::{api, v1};
 use serde_json::{Value, json};
@@ -62,7 +63,7 @@ impl PolicySource {
         let is_stdin = path == Path::new("-");
         let name = if is_stdin { "standard input".to_owned() } else { path.display().to_string() };
         // Read one extra byte, so that an oversized file is rejected rather than truncated.
-        let limit = u64::try_from(POLICY_FILE_BYTES_MAX + 1).unwrap_or(u64::MAX);
+        let limit = saturate::<u64>(POLICY_FILE_BYTES_MAX + 1);
         let mut bytes = Vec::new();
         let read_result = if is_stdin {
             io::stdin().take(limit).read_to_end(&mut bytes)
@@ -223,7 +224,7 @@ fn summary(plan: &PolicyPlan) -> String {
         return "No changes: access already matches the file.".to_owned();
     }
     let removals = plan.changes.iter().filter(|change| change.reduces_access).count();
-    let changes = count(u64::try_from(plan.changes.len()).unwrap_or(u64::MAX), "change", "changes");
+    let changes = count(saturate::<u64>(plan.changes.len()), "change", "changes");
     format!("{changes}, {removals} removing access. Index: {}", plan.index)
 }
 

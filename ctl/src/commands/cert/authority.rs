@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_pki::workload::CHAIN_BYTES_MAX;
 use coffer_proto::api;
@@ -204,7 +205,7 @@ fn append_blockers(page: &mut Page, status: &CertAuthorityStatus) {
     for blocker in &status.waiting_for {
         page.entry(Tone::Plain, "  - ", blocker);
     }
-    let listed_count = u64::try_from(status.waiting_for.len()).unwrap_or(u64::MAX);
+    let listed_count = saturate::<u64>(status.waiting_for.len());
     if status.waiting_count > listed_count {
         page.line(Tone::Faint, &format!("  and {} more", status.waiting_count - listed_count));
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use coffer_core::service::CertificateGrant;
 use coffer_proto::api;
 use coffer_proto::v1::{RenewCertsRequest, Task, TaskCert, TaskCertsResponse};
@@ -99,7 +100,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
         )));
     }
 
-    let total = certs.len().saturating_add(omitted.try_into().unwrap_or(usize::MAX));
+    let total = certs.len().saturating_add(saturate::<usize>(omitted));
     let (switched, failed): (Vec<_>, _) =
         certs.into_iter().partition(|cert| has_switched(cert, &grants));
     // The daemon omits the tasks that are furthest along, so they are done if the listed ones are.

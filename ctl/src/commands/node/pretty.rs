@@ -1,5 +1,6 @@
 //! `coffer node inspect --pretty`. Fields that Docker also shows have the same names as in Docker.
 
+use coffer_core::number::saturate;
 use coffer_proto::v1::Node;
 use coffer_service_spec::objects::node_message;
 
@@ -75,7 +76,7 @@ fn supported_task_kinds(node: &Node) -> &'static str {
 
 /// Formats a certificate's expiry. `expiry` is in Unix seconds, or 0 if unknown.
 fn certificate(expiry: u64, now_ns: i64) -> String {
-    let expiry_ns = i64::try_from(expiry).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC);
+    let expiry_ns = saturate::<i64>(expiry).saturating_mul(NS_PER_SEC);
     match expiry_ns {
         0 => String::new(),
         expiry_ns if expiry_ns <= now_ns => {

@@ -1,6 +1,7 @@
 //! Sets rotation schedules, and formats them for `secret ls` and `secret inspect`.
 
 use coffer_core::name::ServiceName;
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::{self, FieldName};
 use coffer_core::secret::rotation::{PASSWORD_FIELD, Schedule, USERNAME_FIELD, Users};
@@ -80,7 +81,7 @@ pub(super) fn request(reference: &str, flags: &ScheduleArgs) -> v1::ScheduleSecr
         job: flags.job.clone(),
         users: flags.users.clone(),
         canary: flags.canary.map(u32::from),
-        length: flags.length.map(|length| u32::try_from(length).unwrap_or(u32::MAX)),
+        length: flags.length.map(saturate),
         timeout_secs: flags.timeout,
     }
 }

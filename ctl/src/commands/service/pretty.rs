@@ -1,5 +1,6 @@
 //! `coffer service inspect --pretty`: a readable summary of a service and its last update.
 
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::service::{
     Cause, Grant, Keyword, Limits, Placement, Port, Progress, TaskSpec, Update,
@@ -108,7 +109,7 @@ fn ports(task: &TaskSpec) -> String {
 /// works as before.
 fn update_text(update: &Update, now_ns: i64) -> String {
     let timestamp = update.ended_at.unwrap_or(update.started_at);
-    let timestamp = i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX);
+    let timestamp = saturate::<i64>(timestamp.nanos());
     let age = human::age(now_ns, timestamp).to_lowercase();
     let reason = &update.message;
     match (update.cause, update.progress) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coffer_core::limits::RENEW_CHECK_INTERVAL;
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_os::{clock, entropy};
 use tokio::time::Instant;
@@ -28,7 +29,7 @@ impl Schedule {
     /// Schedules an attempt. The delay is capped in case the managers' clocks are adjusted.
     pub(super) fn after(delay: Duration) -> Self {
         let delay = delay.min(RENEW_CHECK_INTERVAL);
-        let wall = clock::now().plus(delay.as_nanos().try_into().unwrap_or(u64::MAX));
+        let wall = clock::now().plus(saturate::<u64>(delay.as_nanos()));
         Self { due: Some((Instant::now() + delay, wall)), ..Self::default() }
     }
 

@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use coffer_core::id::{ServiceId, TaskId};
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
@@ -93,7 +94,7 @@ impl Files {
             self.file.set_len(self.bytes).ok();
             // Roll the chain back to match the file.
             (self.number, self.chain) = before;
-            self.lost += u64::try_from(numbered.len()).unwrap_or(u64::MAX);
+            self.lost += saturate::<u64>(numbered.len());
             tracing::error!(%error, lost = self.lost, "cannot write the log of secret opens; records are being lost");
             return Vec::new();
         }
@@ -110,7 +111,7 @@ impl Files {
             (self.file, self.bytes) = (open(&self.directory)?, 0);
         }
         self.file.write_all(lines)?;
-        self.bytes += u64::try_from(lines.len()).unwrap_or(u64::MAX);
+        self.bytes += saturate::<u64>(lines.len());
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, SocketAddr};
 
+use coffer_core::number::saturate;
 use domain::base::iana::{Class, Opcode, OptRcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, PushError, RecordSectionBuilder};
 use domain::base::opt::OptRecord;
@@ -82,7 +83,7 @@ pub fn respond(
     if let Some(edns) = edns {
         builder.clear_push_limit();
         let pushed = builder.opt(|opt| {
-            opt.set_udp_payload_size(u16::try_from(QUERY_BYTES_MAX).unwrap_or(u16::MAX));
+            opt.set_udp_payload_size(saturate::<u16>(QUERY_BYTES_MAX));
             opt.set_dnssec_ok(edns.dnssec_ok());
             opt.set_rcode(code);
             Ok(())

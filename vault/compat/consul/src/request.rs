@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::body::{Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
+use coffer_core::number::saturate;
 use coffer_proto::v1::Blocking;
 use tonic::metadata::MetadataValue;
 
@@ -68,7 +69,7 @@ impl ApiRequest {
         let wait = wait.map_or(Some(Duration::ZERO), parse_duration).ok_or_else(|| {
             Failure::invalid("Invalid wait time: expected a duration with a unit, such as 30s")
         })?;
-        let wait_ms = u64::try_from(wait.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let wait_ms = saturate::<u64>(wait.as_nanos().div_ceil(1_000_000));
         let index = if self.param("index") == Some("") { None } else { self.number("index")? };
         Ok(index.map(|index| Blocking { index, wait_ms }))
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
+use coffer_core::number::saturate;
 use coffer_proto::v1;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::StatusCode;
@@ -145,7 +146,7 @@ impl LogOptions {
         if self.is_raw {
             return Some(text);
         }
-        let length = u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes();
+        let length = saturate::<u32>(text.len()).to_be_bytes();
         Some([&[stream, 0, 0, 0], &length[..], &text].concat())
     }
 }

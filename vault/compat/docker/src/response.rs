@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
@@ -42,7 +43,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Streams are exempt, because they are generated on demand.
 pub(crate) fn charge_quota(backend: &Backend, response: Response<Body>) -> HttpResult {
     let Some(bytes) = response.body().size_hint().exact() else { return Ok(response) };
-    let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
+    let kib = saturate::<u32>(bytes.div_ceil(1 << 10));
     let permit =
         Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many_requests())?;
     Ok(with_permit(response, permit))
@@ -113,7 +114,7 @@ impl hyper::body::Body for ChunkedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let rest = u64::try_from(self.rest.len()).unwrap_or(u64::MAX);
+        let rest = saturate::<u64>(self.rest.len());
         let body = self.body.size_hint();
         let mut hint = SizeHint::new();
         hint.set_lower(body.lower().saturating_add(rest));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use coffer_core::number::saturate;
 use coffer_pki::url::percent_decoded;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
@@ -128,7 +129,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
 fn reserve_body(backend: &Backend, request: &Incoming) -> Result<OwnedSemaphorePermit, HttpError> {
     let bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
     let bytes = bytes.unwrap_or(usize::MAX).min(body::BYTES_MAX);
-    let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
+    let kib = saturate::<u32>(bytes.div_ceil(1 << 10));
     let permit = Arc::clone(&backend.quota).try_acquire_many_owned(kib);
     permit.map_err(|_| response::too_many_requests())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coffer_core::number::saturate;
 use coffer_core::service::ServiceSpec;
 use coffer_core::service::task::TaskState;
 use coffer_core::state::filter::KeyValueFilters;
@@ -116,7 +117,7 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
         }
     }
 
-    let desired = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
+    let desired = saturate::<usize>(service.desired_tasks);
     let missing = desired.saturating_sub(used_slots.len());
     let free_slots = (1..).filter(|slot| !used_slots.contains(slot));
     free_slots.take(missing).map(|slot| placeholder_task(service, slot)).collect()

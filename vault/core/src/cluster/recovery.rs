@@ -1,11 +1,13 @@
 //! Distinguishes a cluster that was restored from a backup or forcibly recovered from its
 //! predecessor.
 
+use crate::number::saturate;
+
 /// Returns the next recovery epoch. Every call between managers includes the epoch, so managers
 /// from before the recovery are rejected. It is based on the time, so that two recoveries of one
 /// cluster get different epochs, even from the same backup.
 pub fn next_epoch(before: u32, now_secs: u64) -> u32 {
-    let by_time = u32::try_from(now_secs).unwrap_or(u32::MAX);
+    let by_time = saturate::<u32>(now_secs);
     before.saturating_add(1).max(by_time)
 }
 

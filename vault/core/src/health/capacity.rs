@@ -5,6 +5,7 @@ use crate::acme::limits::{ALL_TEAMS_BYTES_MAX, CREATOR_BYTES_MAX};
 use crate::catalog::registration::INSTANCES_MAX;
 use crate::kv::MOUNTS_MAX;
 use crate::limits::{BINDINGS_MAX, IDENTITIES_MAX, NODES_MAX, TASKS_MAX, TOKENS_MAX};
+use crate::number::saturate;
 use crate::state::State;
 use crate::workload::limits::{ALL_TEAMS_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX};
 
@@ -49,7 +50,6 @@ impl FullLimit {
 pub fn full_limits(state: &State) -> Vec<FullLimit> {
     let policy = state.policy();
     let now = state.clock();
-    let to_usize = |count| usize::try_from(count).unwrap_or(usize::MAX);
 
     let limits = [
         FullLimit::check_shares(
@@ -70,8 +70,8 @@ pub fn full_limits(state: &State) -> Vec<FullLimit> {
         ),
         FullLimit::check(
             "tasks",
-            to_usize(state.counted_tasks()),
-            to_usize(TASKS_MAX),
+            saturate::<usize>(state.counted_tasks()),
+            saturate::<usize>(TASKS_MAX),
             "find large services with 'coffer service ls', then run: coffer service rm NAME",
         ),
         FullLimit::check(

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::number::saturate;
 use crate::time::parse_duration;
 
 /// The interval between the leader's heartbeats. It does not depend on the election timeout, so
@@ -45,7 +46,7 @@ impl ElectionTimeout {
 
     /// Like `scale_ms`, for a duration.
     pub fn scale(self, default: Duration) -> Duration {
-        Duration::from_millis(self.scale_ms(u64::try_from(default.as_millis()).unwrap_or(u64::MAX)))
+        Duration::from_millis(self.scale_ms(saturate::<u64>(default.as_millis())))
     }
 }
 

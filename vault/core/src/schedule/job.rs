@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::placement::{Load, NodeEligibility, desired_tasks, eligibility};
 use super::{Planner, Slot, restart};
 use crate::id::NodeId;
+use crate::number::saturate;
 use crate::service::task::{Task, TaskState};
 use crate::service::{Service, ServiceSpec};
 use crate::state::State;
@@ -105,7 +106,7 @@ impl<'a> Planner<'a> {
                     )
                 })
         };
-        let busy = u64::try_from(slots.iter().filter(is_busy).count()).unwrap_or(u64::MAX);
+        let busy = saturate::<u64>(slots.iter().filter(is_busy).count());
         let max = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
         let mut capacity = max.saturating_sub(busy);
 

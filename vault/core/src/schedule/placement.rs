@@ -8,6 +8,7 @@ use super::resources::{Reservations, Shortage, has_claim};
 use crate::id::NodeId;
 use crate::limits::NODE_LOST_SECS;
 use crate::node::{Availability, Node, NodeStatus, Role};
+use crate::number::saturate;
 use crate::service::{Order, Service, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -86,7 +87,7 @@ pub fn desired_tasks(state: &State, service: &Service) -> u64 {
     let now = state.clock();
     let accepts_tasks =
         |node: &&Arc<Node>| eligibility(Some(node), spec, now) == NodeEligibility::Accepts;
-    u64::try_from(state.nodes().filter(accepts_tasks).count()).unwrap_or(u64::MAX)
+    saturate::<u64>(state.nodes().filter(accepts_tasks).count())
 }
 
 /// A reason that a node cannot accept another task. Reasons are reported in this order.
@@ -218,7 +219,7 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
     let live = state.tasks().of_service(service.id).filter(|task| {
         !task.status.state.has_ended() && (!is_start_first || task.spec_index == service.spec_index)
     });
-    let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= desired;
+    let has_all = saturate::<u64>(live.count()) >= desired;
     // Report nothing if the service has all its tasks and the obstacle affects only new ones. Its
     // own tasks may be what is using up the resources, and running tasks do not need a responsive
     // engine.
@@ -256,7 +257,7 @@ impl Load {
 
     /// Returns whether a node has at least `max` tasks. 0 means no limit.
     fn is_full(&self, node: NodeId, max: u64) -> bool {
-        max > 0 && u64::try_from(self.tasks_on(node)).unwrap_or(u64::MAX) >= max
+        max > 0 && saturate::<u64>(self.tasks_on(node)) >= max
     }
 
     fn tasks_on(&self, node: NodeId) -> usize {

@@ -2,6 +2,7 @@
 //! number.
 
 use crate::limits::{REJECTED_DELAY_NS_MAX, REJECTED_DELAY_NS_MIN};
+use crate::number::saturate;
 use crate::service::task::{Task, TaskState};
 use crate::service::{RestartCondition, RestartPolicy};
 use crate::time::Timestamp;
@@ -16,7 +17,7 @@ pub(super) struct NextAttempt {
 
 /// Returns the restart delay after `rejected` consecutive rejections.
 fn delay_ns(policy: &RestartPolicy, rejected: usize) -> u64 {
-    let doublings = u32::try_from(rejected).unwrap_or(u32::MAX).saturating_sub(1);
+    let doublings = saturate::<u32>(rejected).saturating_sub(1);
     if doublings == 0 {
         return policy.delay_ns;
     }

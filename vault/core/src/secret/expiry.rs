@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::Secret;
 use super::fields::Form;
+use crate::number::saturate;
 use crate::time::{Timestamp, format_duration, parse_duration_secs};
 
 /// How early a warning starts by default. Two weeks leave time to get a key from a vendor.
@@ -42,7 +43,7 @@ impl Expiry {
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
-        let dates = u64::try_from(self.dates.len()).unwrap_or(u64::MAX).saturating_mul(DATE_BYTES);
+        let dates = saturate::<u64>(self.dates.len()).saturating_mul(DATE_BYTES);
         if *self == Self::NONE { 0 } else { dates.saturating_add(SETTINGS_BYTES) }
     }
 }

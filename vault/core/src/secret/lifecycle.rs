@@ -7,6 +7,7 @@ use super::expiry::Expiry;
 use super::rotation::Rotation;
 use super::{Secret, VersionLimit};
 use crate::consul_kv::KeyAttributes;
+use crate::number::saturate;
 use crate::time::Timestamp;
 
 /// Rules for new versions, which are set on a secret or on its mount.
@@ -66,7 +67,7 @@ impl Lifecycle {
         let fixed =
             if self.rotation.is_some() { Rotation::MEMORY_BYTES } else { Self::MEMORY_BYTES };
         let fixed = self.expiry.memory_bytes().saturating_add(fixed);
-        u64::try_from(entries).unwrap_or(u64::MAX).saturating_mul(24).saturating_add(fixed)
+        saturate::<u64>(entries).saturating_mul(24).saturating_add(fixed)
     }
 }
 

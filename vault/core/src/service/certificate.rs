@@ -8,6 +8,7 @@ use coffer_pki::workload::{DnsName, KeyType, NAMES_MAX, Name, Usage};
 
 use super::{ServiceSpec, Signal};
 use crate::name::SecretName;
+use crate::number::saturate;
 
 /// The maximum number of certificates of one service. Each is renewed and reported separately.
 pub const CERTIFICATES_MAX: usize = 8;
@@ -174,7 +175,7 @@ impl CertificateGrant {
         let dns = self.dns.iter().map(|name| name.len().saturating_add(size_of::<String>()));
         let rest = [self.profile.len(), self.target.len(), size_of_val(self.addresses.as_slice())];
         let bytes = dns.chain(rest).fold(size_of::<Self>(), usize::saturating_add);
-        u64::try_from(bytes).unwrap_or(u64::MAX)
+        saturate::<u64>(bytes)
     }
 
     fn task_specific_name(&self) -> Option<&'static str> {

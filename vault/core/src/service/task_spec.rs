@@ -14,6 +14,7 @@ use crate::limits::{
     HOSTNAME_BYTES_MAX, HOSTNAME_TEMPLATE_BYTES_MAX, STOP_GRACE_NS, WORKDIR_BYTES_MAX,
 };
 use crate::name::{NameError, SecretName, Target, TargetError, VariableName};
+use crate::number::saturate;
 use crate::secret::fields::FieldName;
 use crate::secret::{Class, VersionLabel, VersionLabelError, VersionRef};
 use crate::template::Template;
@@ -48,7 +49,7 @@ impl Grant {
         let field = self.field.as_ref().map_or("", FieldName::as_str);
         let texts = [self.name.as_str(), self.target.as_str(), variable, field].map(str::len);
         let bytes = texts.into_iter().fold(size_of::<Self>(), usize::saturating_add);
-        u64::try_from(bytes).unwrap_or(u64::MAX)
+        saturate::<u64>(bytes)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::feature::Level;
 use crate::id::{NodeId, ObjectId};
 use crate::keys::seal::{Epoch, KeyDigest, SealContext, Sealed, SealedAt};
 use crate::node::Node;
+use crate::number::saturate;
 use crate::secret::{Class, Secret};
 use crate::service::Service;
 use crate::state::command::outcome_cache::OutcomeCache;
@@ -162,7 +163,7 @@ impl State {
     /// Counts the values sealed under older epochs, which a rotation still has to re-encrypt.
     pub fn count_sealed_before(&self, epoch: Epoch) -> u64 {
         let internal = self.internal_sealed().filter(|(_, _, sealed)| sealed.epoch < epoch).count();
-        let internal = u64::try_from(internal).unwrap_or(u64::MAX);
+        let internal = saturate::<u64>(internal);
         let values = self
             .secrets
             .count_sealed_before(epoch)

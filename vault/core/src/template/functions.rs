@@ -8,6 +8,7 @@ use serde_json::Value as Json;
 use super::value::{Value, json_entries};
 use super::{Fault, TemplateLookup};
 use crate::limits::TEMPLATE_WORK_MAX;
+use crate::number::saturate;
 use crate::secret::Class;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +177,7 @@ fn length(value: &Value) -> Result<Value, Fault> {
             return Err(Fault::Kind);
         }
     };
-    Ok(Value::Number(i64::try_from(length).unwrap_or(i64::MAX)))
+    Ok(Value::Number(saturate::<i64>(length)))
 }
 
 fn index(values: &[Value]) -> Result<Value, Fault> {

@@ -2,6 +2,7 @@
 
 use super::functions::Function;
 use super::{Fault, TemplateError};
+use crate::number::saturate;
 
 /// A run of plain text, or an action between `{{` and `}}`.
 pub(super) enum Piece<'a> {
@@ -110,7 +111,7 @@ impl<'a> Scanner<'a> {
         let (head, rest) = self.rest.split_at_checked(length).unwrap_or((self.rest, &[]));
         self.rest = rest;
         let lines = head.split(|byte| *byte == b'\n').skip(1).count();
-        self.line = self.line.saturating_add(u32::try_from(lines).unwrap_or(u32::MAX));
+        self.line = self.line.saturating_add(saturate::<u32>(lines));
         head
     }
 

@@ -17,6 +17,7 @@ use coffer_core::access::{Kind, Permissions, Verb, bearer_key};
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::cluster::balancer::Source;
 use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::number::saturate;
 use coffer_core::state::command::Actor;
 use coffer_pki::public::KeyDigest;
 use futures_util::future::BoxFuture;
@@ -235,7 +236,7 @@ impl CompatServer {
 
     /// Charges a large response to its caller until the client has read nearly all of it.
     async fn meter(&self, key: LimitKey, response: Response) -> Result<Response, Status> {
-        let length = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+        let length = saturate::<usize>(response.body().size_hint().lower());
         if length <= CHUNK_BYTES {
             return Ok(response);
         }
@@ -287,7 +288,7 @@ fn response_quota(sender: &Peer) -> LimitKey {
 }
 
 fn kib(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX)
+    saturate(bytes.div_ceil(1 << 10))
 }
 
 /// Discards a body. Closing a connection with unread bytes resets it, so the client would report a

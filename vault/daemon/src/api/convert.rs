@@ -11,6 +11,7 @@ use coffer_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
+use coffer_core::number::saturate;
 use coffer_core::secret::{Class, Secret, VersionLabel};
 use coffer_core::service::TaskSpec;
 use coffer_core::service::task::HeldVersion;
@@ -185,7 +186,7 @@ impl<T: Message> Page<T> {
 }
 
 pub(super) fn nanos(timestamp: Timestamp) -> i64 {
-    i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX)
+    saturate(timestamp.nanos())
 }
 
 pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), RequestError> {
@@ -304,7 +305,7 @@ pub(super) fn value_with_versions(
             number,
             created_at: nanos(version.created_at),
             labels,
-            size: u64::try_from(size).unwrap_or(u64::MAX),
+            size: saturate(size),
             is_object: version.form.is_object(),
         });
     }

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_RECEIVE_TIMEOUT};
 use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::number::saturate;
 use coffer_os::cpu_share::CpuShare;
 use coffer_os::per_key::PerKey;
 use hyper::body::{Body as _, Frame};
@@ -54,7 +55,7 @@ impl Reservation {
     fn grow_to(&self, kib: usize) -> Result<(), Status> {
         let mut permit = self.permit.lock();
         let current_kib = permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let extra_kib = u32::try_from(kib.saturating_sub(current_kib)).unwrap_or(u32::MAX);
+        let extra_kib = saturate::<u32>(kib.saturating_sub(current_kib));
         let Ok(extra) = Arc::clone(&self.quota).try_acquire_many_owned(extra_kib) else {
             return Err(Status::resource_exhausted(
                 "too many large requests in progress: wait for some of them to finish",
@@ -162,7 +163,7 @@ impl MeteredRequest {
             if let [_, length @ ..] = self.head.as_slice()
                 && let Ok(length) = <[u8; 4]>::try_from(length)
             {
-                self.missing = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+                self.missing = saturate::<usize>(u32::from_be_bytes(length));
                 self.head.clear();
                 self.reserve(self.missing)?;
             }

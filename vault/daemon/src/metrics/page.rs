@@ -7,6 +7,7 @@ use coffer_core::feature::Level;
 use coffer_core::health::warnings;
 use coffer_core::node::NodeStatus;
 use coffer_core::node::election::ElectionReason;
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_manager::Manager;
 use coffer_memory::WipingAllocator;
@@ -25,7 +26,7 @@ fn bool_value(flag: bool) -> f64 {
 }
 
 pub(super) fn count(count: usize) -> f64 {
-    number(u64::try_from(count).unwrap_or(u64::MAX))
+    number(saturate::<u64>(count))
 }
 
 /// Renders the metrics page.

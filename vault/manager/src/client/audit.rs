@@ -9,6 +9,7 @@ use coffer_audit::secret_access::{self, OpenLogEntry};
 use coffer_audit::{Audit, Filter, Page, Record, Span};
 use coffer_core::audit::Log;
 use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_pki::client::ClientName;
 use coffer_pki::issued::Subject;
@@ -128,7 +129,7 @@ fn encode_record(record: Record) -> v1::AuditRecord {
     let hex = |id: [u8; 16]| HEXLOWER.encode(&id);
     v1::AuditRecord {
         number: record.number,
-        at: i64::try_from(record.at.nanos()).unwrap_or(i64::MAX),
+        at: saturate(record.at.nanos()),
         uid: record.actor.uid,
         pid: record.actor.pid,
         call,
@@ -158,7 +159,7 @@ fn encode_open(
     let service = access.service.map(|service| object(service.to_string()));
     sanitize_open_record(v1::AuditRecord {
         number,
-        at: i64::try_from(at.nanos()).unwrap_or(i64::MAX),
+        at: saturate(at.nanos()),
         uid: access.uid,
         pid: access.pid,
         objects: vec![object(access.object)],

@@ -1,5 +1,6 @@
 //! Conversions for durations, line counts and ports in the node protocol.
 
+use coffer_core::number::saturate;
 use coffer_core::service::{Keyword, Port, Protocol};
 use coffer_proto::swarmkit;
 
@@ -13,7 +14,7 @@ pub fn period_to_nanos(time: Option<swarmkit::Period>) -> u64 {
 
 /// Converts nanoseconds to a protocol duration.
 pub fn nanos_to_period(nanos: u64) -> swarmkit::Period {
-    let seconds = i64::try_from(nanos / 1_000_000_000).unwrap_or(i64::MAX);
+    let seconds = saturate::<i64>(nanos / 1_000_000_000);
     let nanos = i32::try_from(nanos % 1_000_000_000).unwrap_or(0);
     swarmkit::Period { seconds, nanos }
 }
@@ -32,7 +33,7 @@ pub fn decode_tail(tail: i64) -> Option<u32> {
 pub fn encode_port(port: Port) -> swarmkit::PortConfig {
     const HOST_MODE: i32 = 1;
     swarmkit::PortConfig {
-        protocol: i32::try_from(port.protocol.number()).unwrap_or(i32::MAX),
+        protocol: saturate(port.protocol.number()),
         target_port: port.target.into(),
         published_port: port.published.into(),
         publish_mode: HOST_MODE,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use coffer_core::cluster::backups::{BackupChange, Candidate, PendingBackup, Schedule};
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::node::NodeStatus;
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_core::time::Timestamp;
@@ -329,7 +330,7 @@ fn prune(dir: &Path, series: &Series, keep: u32, newest: Timestamp) {
 
     let latest_name = series.file_name(newest.plus(1_000_000_000), 0);
     backups.sort_by_key(|name| (*name < latest_name, name.clone()));
-    let surplus = backups.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
+    let surplus = backups.len().saturating_sub(saturate::<usize>(keep));
     for name in &backups[..surplus] {
         if let Err(error) = fs::remove_file(dir.join(name)) {
             tracing::warn!(%error, file = name, "cannot remove an old backup");

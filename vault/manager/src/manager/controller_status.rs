@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use parking_lot::Mutex;
@@ -50,5 +51,5 @@ impl Controllers {
 }
 
 fn after(now: Timestamp, pause: Duration) -> Timestamp {
-    now.plus(u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX))
+    now.plus(saturate::<u64>(pause.as_nanos()))
 }

@@ -7,6 +7,7 @@ use coffer_core::catalog::check_timers::CheckTimers;
 use coffer_core::catalog::registration::{Registration, RegistrationAction};
 use coffer_core::id::ObjectId;
 use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::number::saturate;
 use coffer_core::state::command::{Action, Refusal, ServiceAction};
 use coffer_raft::View;
 use tokio::time::{Instant, timeout};
@@ -111,7 +112,7 @@ impl Manager {
             timers.reset();
         }
         let elapsed = started.get_or_insert_with(Instant::now).elapsed();
-        current.map(|_| work(timers, elapsed.as_millis().try_into().unwrap_or(u64::MAX)))
+        current.map(|_| work(timers, saturate::<u64>(elapsed.as_millis())))
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use coffer_core::health::StoredCertificate;
 use coffer_core::id::ObjectId;
+use coffer_core::number::saturate;
 use coffer_core::secret::{Class, Secret};
 use coffer_core::state::State;
 use coffer_pki::validity::Validity;
@@ -33,7 +34,7 @@ impl StoredCertificates {
         let finding = self.0.lock().get(&(class, object.id)).copied();
         let finding = finding.filter(|(version, _)| *version == object.current());
         let secs = finding.map_or(0, |(_, validity)| validity.not_after_secs);
-        i64::try_from(secs.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX)
+        saturate::<i64>(secs.saturating_mul(1_000_000_000))
     }
 
     /// Drops the entries for removed objects.

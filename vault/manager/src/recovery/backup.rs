@@ -8,6 +8,7 @@ pub use coffer_backup::{FormatError, Header, Key, KeyError, Lock, LockError, Unl
 use coffer_backup::{Reader, Writer};
 use coffer_core::cluster::Cluster;
 use coffer_core::keys::seal::{self, SealContext, Sealed};
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::state::State;
 use coffer_raft::{CodecError, IncompleteError, View, ViewReader};
@@ -94,18 +95,17 @@ pub async fn save(
 
 /// Builds the header fields that derive from the state. The caller fills in the node and the time.
 fn build_header(cluster: &Cluster, state: &State) -> Header {
-    let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     Header {
         cluster: cluster.id,
         node: coffer_core::id::NodeId::from_entropy([0; 17]),
         recovery_epoch: 0,
         index: state.index(),
         taken_at: state.clock(),
-        secrets: to_u64(state.of_class(Class::Secret).len()),
-        configs: to_u64(state.of_class(Class::Config).len()),
-        services: to_u64(state.services().len() - state.volumes().count()),
-        volumes: to_u64(state.volumes().count()),
-        nodes: to_u64(state.nodes().count()),
+        secrets: saturate::<u64>(state.of_class(Class::Secret).len()),
+        configs: saturate::<u64>(state.of_class(Class::Config).len()),
+        services: saturate::<u64>(state.services().len() - state.volumes().count()),
+        volumes: saturate::<u64>(state.volumes().count()),
+        nodes: saturate::<u64>(state.nodes().count()),
     }
 }
 

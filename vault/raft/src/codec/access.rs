@@ -12,6 +12,7 @@ use coffer_core::access::{
 };
 use coffer_core::cluster::ApiRoot;
 use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
@@ -278,14 +279,15 @@ fn encode_session(identity: &Identity, session: &Session) -> stored::Session {
 }
 
 fn decode_session(identity: &Identity, session: &stored::Session) -> Result<Session, CodecError> {
-    let to_index = |position: u32| usize::try_from(position).unwrap_or(usize::MAX);
-    let login = session.jwt.and_then(|position| identity.logins.iter().nth(to_index(position)));
-    let origin =
-        match (login, session.token.and_then(|position| identity.tokens.get(to_index(position)))) {
-            (Some(Login::Jwt(login)), _) => SessionOrigin::Jwt(login.clone()),
-            (_, Some(token)) => SessionOrigin::Token(token.digest),
-            _ => SessionOrigin::SshKey(Fingerprint(decode_digest_bytes(&session.by)?)),
-        };
+    let login =
+        session.jwt.and_then(|position| identity.logins.iter().nth(saturate::<usize>(position)));
+    let token = session.token.and_then(|position| identity.tokens.get(saturate::<usize>(position)));
+
+    let origin = match (login, token) {
+        (Some(Login::Jwt(login)), _) => SessionOrigin::Jwt(login.clone()),
+        (_, Some(token)) => SessionOrigin::Token(token.digest),
+        _ => SessionOrigin::SshKey(Fingerprint(decode_digest_bytes(&session.by)?)),
+    };
     let key = decode_key(&session.key)?;
     let until = Timestamp::from_nanos(session.until);
     let lease = session.lease.as_ref().map(leases::decode_lease).transpose()?;

@@ -14,7 +14,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored::exposure_part::Part;
 use coffer_proto::stored::{self, Blank, case_action, case_subject, link, party};
 
-use super::access::{decode_names, decode_identity_name as decode_name};
+use super::access::{decode_identity_name as decode_name, decode_names};
 use super::command::decode_all;
 use super::{CodecError, required};
 

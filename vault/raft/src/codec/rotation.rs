@@ -3,6 +3,7 @@
 use coffer_core::access::Approver;
 use coffer_core::id::ObjectId;
 use coffer_core::name::ServiceName;
+use coffer_core::number::saturate;
 use coffer_core::secret::rotation::{
     Rotation, RotationAction, RotationChange, RoundStep, Schedule, Users,
 };
@@ -59,7 +60,7 @@ fn encode_schedule(schedule: &Schedule) -> stored::RotationSchedule {
         job: schedule.job.as_ref().map(ToString::to_string),
         users: schedule.users.as_ref().map(ToString::to_string),
         canary: schedule.canary.into(),
-        length: schedule.length.try_into().unwrap_or(u32::MAX),
+        length: saturate(schedule.length),
         timeout_secs: schedule.timeout_secs,
     }
 }
@@ -71,7 +72,7 @@ fn decode_schedule(stored: &stored::RotationSchedule) -> Result<Schedule, CodecE
         job: stored.job.as_deref().map(ServiceName::parse).transpose()?,
         users: users.map_err(|_| CodecError::Range { field: "users" })?,
         canary: decode_canary(stored.canary)?,
-        length: stored.length.try_into().unwrap_or(usize::MAX),
+        length: saturate(stored.length),
         timeout_secs: stored.timeout_secs,
     })
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use coffer_core::number::saturate;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
@@ -19,7 +20,7 @@ impl LastEventTime {
     }
 
     fn millis(&self) -> u64 {
-        u64::try_from(self.0.0.elapsed().as_millis()).unwrap_or(u64::MAX)
+        saturate(self.0.0.elapsed().as_millis())
     }
 
     pub(crate) fn record(&self) {

@@ -9,6 +9,7 @@ use coffer_core::id::NodeId;
 use coffer_core::limits::SNAPSHOT_FILE_BYTES_MAX;
 use coffer_core::node::KeyPin;
 use coffer_core::node::election::ElectionReason;
+use coffer_core::number::saturate;
 #[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_os::clock::Stamps;
@@ -453,7 +454,7 @@ impl IncomingSnapshot {
                 return Err(Status::invalid_argument("a snapshot must have only one header"));
             };
 
-            let piece_len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+            let piece_len = saturate::<u64>(bytes.len());
             let new_length = length.saturating_add(piece_len);
             if new_length > SNAPSHOT_FILE_BYTES_MAX {
                 return Err(Status::resource_exhausted("the snapshot exceeds the maximum size"));

@@ -1,6 +1,8 @@
 //! Decodes the engine's multiplexed container output. Each frame has an eight-byte header with the
 //! stream number and the length.
 
+use coffer_core::number::saturate;
+
 const HEAD_BYTES: usize = 8;
 /// The stream number of standard error.
 const STDERR: u8 = 2;
@@ -33,7 +35,7 @@ impl FrameDecoder {
                 && let Ok(length) = <[u8; 4]>::try_from(length)
             {
                 self.is_stderr = *stream == STDERR;
-                self.left = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+                self.left = saturate::<usize>(u32::from_be_bytes(length));
                 self.head.clear();
             }
             debug_assert!(

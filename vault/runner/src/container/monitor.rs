@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use coffer_core::limits::{ENGINE_POLL_INTERVAL, ENGINE_SILENT};
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use tokio::sync::watch;
@@ -45,7 +46,7 @@ async fn ping_loop(engine: Engine, silent_since: watch::Sender<Option<Timestamp>
                     "the Docker Engine is not responding: this node accepts no containers until it recovers"
                 );
                 let elapsed = elapsed.unwrap_or_default().as_nanos();
-                let elapsed_ns = u64::try_from(elapsed).unwrap_or(u64::MAX);
+                let elapsed_ns = saturate::<u64>(elapsed);
                 let since = clock::now().nanos().saturating_sub(elapsed_ns);
                 silent_since.send_replace(Some(Timestamp::from_nanos(since)));
             }

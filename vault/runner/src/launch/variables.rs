@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use coffer_core::number::saturate;
 use rustix::io::Errno;
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -52,7 +53,7 @@ pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result
 
 /// Reads a secret file, up to the maximum size of a variable.
 fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, VariableError> {
-    let max_bytes = u64::try_from(VARIABLE_BYTES_MAX).unwrap_or(u64::MAX);
+    let max_bytes = saturate::<u64>(VARIABLE_BYTES_MAX);
     let mut bytes = Zeroizing::new(Vec::with_capacity(VARIABLE_BYTES_MAX));
     let opened = File::open(Path::new(SECRETS).join(file));
     let result = opened.and_then(|file| file.take(max_bytes).read_to_end(&mut bytes));

@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use coffer_core::number::saturate;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use zeroize::Zeroizing;
@@ -192,7 +193,7 @@ pub(super) fn batch_length(head: &[u8]) -> usize {
     if head.len() < BATCH_HEAD || u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC {
         return BATCH_HEAD;
     }
-    let body_len = usize::try_from(u32::from_le_bytes(array(head, 4))).unwrap_or(usize::MAX);
+    let body_len = saturate::<usize>(u32::from_le_bytes(array(head, 4)));
     body_len.saturating_add(BATCH_HEAD).checked_next_multiple_of(BATCH_ALIGN).unwrap_or(usize::MAX)
 }
 

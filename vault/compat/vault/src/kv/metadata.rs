@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::response::Response;
+use coffer_core::number::saturate;
 use coffer_proto::v1;
 use coffer_proto::v1::kv_client::KvClient;
 use coffer_proto::v1::mounts_client::MountsClient;
@@ -107,7 +108,7 @@ pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Respon
             )));
         }
 
-        let count = u32::try_from(page.keys.len()).unwrap_or(u32::MAX);
+        let count = saturate::<u32>(page.keys.len());
         limit = if page.has_more { limit.saturating_sub(count) } else { 0 };
         keys.extend(page.keys);
     }

@@ -10,6 +10,7 @@ use crate::environment::{is_word, parse_value};
 use crate::exposure::Fingerprint;
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
+use crate::number::saturate;
 use crate::time::Timestamp;
 
 /// The size of the two allocations that hold an object's digests, excluding the digests.
@@ -225,7 +226,7 @@ impl Form {
         let fields =
             self.digests().map_or(0, |digests| size_of_val(digests).saturating_add(OVERHEAD_BYTES));
         let fingerprints = self.fingerprints().len().saturating_mul(FINGERPRINT_BYTES);
-        u64::try_from(fields.saturating_add(fingerprints)).unwrap_or(u64::MAX)
+        saturate::<u64>(fields.saturating_add(fingerprints))
     }
 
     fn of_digests(mut digests: Box<[NameDigest]>) -> Option<Self> {

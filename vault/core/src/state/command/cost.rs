@@ -10,6 +10,7 @@ use crate::catalog::registration::INSTANCES_PER_IDENTITY_MAX;
 use crate::consul_kv::KeyAction;
 use crate::id::ObjectId;
 use crate::kv::KvAction;
+use crate::number::saturate;
 use crate::secret::fields::Form;
 use crate::secret::version_bytes;
 use crate::state::State;
@@ -31,9 +32,7 @@ impl State {
     /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions are cheap or root-only")]
     pub fn cost(&self, action: &Action) -> u16 {
-        let bytes = || {
-            usize::try_from(self.growth(action).memory_bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX)
-        };
+        let bytes = || saturate::<usize>(self.growth(action).memory_bytes / BYTES_PER_UNIT);
         let values_cost = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
 
         let units = match action {
@@ -45,7 +44,7 @@ impl State {
             }
             // Labels are written to the log in full, even if they add no memory.
             Action::Secret(SecretAction::Kv(KvAction::Configure(_, _, Some(labels)))) => {
-                usize::try_from(labels.memory_bytes() / BYTES_PER_UNIT).unwrap_or(usize::MAX)
+                saturate::<usize>(labels.memory_bytes() / BYTES_PER_UNIT)
             }
             Action::Secret(SecretAction::Rotate(..) | SecretAction::Kv(_)) => {
                 values_cost().saturating_add(bytes())
@@ -141,7 +140,7 @@ impl State {
             // A value is written to the log in full, even if it adds no memory.
             KeyAction::Put(put) => {
                 let bytes = version_bytes(&put.sealed, &Form::default());
-                let units = usize::try_from(bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX);
+                let units = saturate::<usize>(bytes / BYTES_PER_UNIT);
                 self.cost_of_value(put.id).saturating_add(units)
             }
             KeyAction::Delete(name, _) => self
@@ -162,9 +161,9 @@ impl State {
             return usize::MAX;
         }
         let services = self.services_granted(id).map(|_| UNITS_PER_SERVICE);
-        let tasks = self.held_counts(id).map(|holder| {
-            usize::try_from(holder.tasks).unwrap_or(usize::MAX).div_ceil(ITEMS_PER_UNIT)
-        });
+        let tasks = self
+            .held_counts(id)
+            .map(|holder| saturate::<usize>(holder.tasks).div_ceil(ITEMS_PER_UNIT));
         sum(services.chain(tasks).chain([1]))
     }
 }

@@ -9,6 +9,7 @@ use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{ROOT_RESERVE_DIVISOR, TASK_UNIT_BYTES, TASKS_MAX};
 use crate::name::{Folded, Named};
+use crate::number::saturate;
 use crate::secret::expiry::ExpiryChange;
 use crate::secret::{Secret, object_bytes, version_bytes};
 use crate::service::{FailureAction, Service, ServiceSpec, Update};
@@ -324,8 +325,7 @@ fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
 /// granted object. A service without tasks counts as one, because the scheduler still has to
 /// process it.
 fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
-    let tasks =
-        if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas };
+    let tasks = if spec.is_global() { saturate::<u64>(nodes) } else { spec.replicas };
     // The names of grants are left out, because a rename changes them without this check.
     let names: usize = spec.task.grants.iter().map(|grant| grant.name.as_str().len()).sum();
     let bytes = spec.memory_bytes().saturating_sub(u64::try_from(names).unwrap_or(0));

@@ -9,6 +9,7 @@ use crate::access::Names;
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::labels::Labels;
 use crate::limits::HOLDERS_NAMED_MAX;
+use crate::number::saturate;
 use crate::secret::{Class, Move, Secret, VersionLabel, VersionLimit, VersionRef};
 use crate::service::assignment::{Assignment, Assignments, TaskMetadata};
 use crate::service::task::{ContainerStatus, HeldVersion, Task, TaskState, TaskStatus};
@@ -481,7 +482,7 @@ impl State {
             !has_ended
                 && (is_unreported || task.held.contains(&held) || task.opened.contains(&held))
         });
-        u64::try_from(tasks.count()).unwrap_or(u64::MAX)
+        saturate::<u64>(tasks.count())
     }
 
     /// Rejects destroying a version that tasks hold or may hold, except as `standby`.
@@ -515,7 +516,7 @@ impl State {
         }
         holders.sort_by(|a, b| a.service.cmp(&b.service));
         let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);
-        let others = u64::try_from(others).unwrap_or(u64::MAX);
+        let others = saturate::<u64>(others);
         holders.truncate(HOLDERS_NAMED_MAX);
         let kind = class.into();
         let name = object.name.clone();

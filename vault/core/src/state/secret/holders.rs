@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::number::saturate;
 use crate::schedule::desired_tasks;
 use crate::secret::{Secret, VersionLabel, VersionRef};
 use crate::service::container_name::ContainerName;
@@ -331,7 +332,7 @@ impl State {
             let desired = Desired::new(object, &grants, |_| None);
             let ended = self.unreplaced_tasks(service, object).into_iter();
             holders.extend(ended.map(|evidence| evidence.assess(&desired)));
-            let listed = holders.len().try_into().unwrap_or(u64::MAX);
+            let listed = saturate::<u64>(holders.len());
             missing = desired_tasks(self, service).saturating_sub(listed);
         }
 

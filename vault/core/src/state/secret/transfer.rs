@@ -6,6 +6,7 @@ use crate::access::{Kind, Permissions, RequiredPermission, Verb};
 use crate::consul_kv;
 use crate::id::ObjectId;
 use crate::name::SecretName;
+use crate::number::saturate;
 use crate::secret::{Class, Secret};
 use crate::service::{Service, TaskSpec};
 use crate::state::command::{NewObject, ObjectKind, Outcome, Refusal};
@@ -89,7 +90,7 @@ impl State {
         } else {
             secret.memory_bytes()
         };
-        moved_bytes.saturating_add(u64::try_from(name_bytes).unwrap_or(u64::MAX))
+        moved_bytes.saturating_add(saturate::<u64>(name_bytes))
     }
 
     pub(in crate::state) fn rename_secret(

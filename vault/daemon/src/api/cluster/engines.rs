@@ -5,6 +5,7 @@ mod container;
 pub(super) mod templates;
 
 use coffer_core::id::{NodeId, TaskId};
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::Assignment;
 use coffer_core::service::{Grant, Health, TaskSpec};
@@ -105,7 +106,7 @@ fn health(health: &Health) -> swarmkit::HealthConfig {
         test: test.collect(),
         interval: Some(nanos_to_period(health.interval_ns)),
         timeout: Some(nanos_to_period(health.timeout_ns)),
-        retries: i32::try_from(health.retries).unwrap_or(i32::MAX),
+        retries: saturate(health.retries),
         start_period: Some(nanos_to_period(health.start_period_ns)),
         start_interval: Some(nanos_to_period(health.start_interval_ns)),
     }

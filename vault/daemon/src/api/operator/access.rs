@@ -5,6 +5,7 @@ use coffer_core::access::{
 };
 use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use coffer_core::name::{Folded, Named};
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Actor};
 use coffer_core::state::table::Table;
@@ -405,5 +406,5 @@ fn count_covered<T: Named>(binding: &Binding, kind: Kind, table: &Table<T>) -> u
 }
 
 fn count(items: impl Iterator) -> u64 {
-    u64::try_from(items.count()).unwrap_or(u64::MAX)
+    saturate(items.count())
 }

@@ -1,6 +1,7 @@
 //! The `CertAuthority` service, which manages the workload CA.
 
 use coffer_core::access::{Kind, Permissions, Verb};
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_core::workload::{Ca, Phase};
@@ -131,7 +132,7 @@ fn status(state: &State, permissions: &Permissions, now: Timestamp) -> v1::CertA
         cas: authority.cas.iter().map(to_message).collect(),
         phase: phase.into(),
         waiting_for: visible.take(BLOCKERS_SHOWN).map(|blocker| blocker.text.clone()).collect(),
-        waiting_count: u64::try_from(blockers.len()).unwrap_or(u64::MAX),
+        waiting_count: saturate(blockers.len()),
         // The blockers that resolve themselves sort first.
         needs_operator: blockers.first().is_some_and(|blocker| blocker.needs_operator),
     }

@@ -5,6 +5,7 @@ mod timeline;
 
 use coffer_core::cluster::certificate_log::CertificateLog;
 use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
+use coffer_core::number::saturate;
 use coffer_core::state::IssuedCertificates;
 use coffer_manager::{Manager, SignCrlError};
 use coffer_pki::crl::CrlError;
@@ -88,7 +89,7 @@ impl NodeCerts for Daemon {
 fn message(record: &Record, is_cross: bool) -> v1::Certificate {
     let CertificateSummary { subject, certificate, key, not_before_secs, not_after_secs, serial } =
         &record.summary;
-    let nanos = |secs: u64| i64::try_from(secs.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX);
+    let nanos = |secs: u64| saturate::<i64>(secs.saturating_mul(1_000_000_000));
     let (node, kind) = match subject {
         Subject::Unread => (String::new(), v1::CertificateKind::Unknown),
         Subject::Authority if is_cross => (String::new(), v1::CertificateKind::Cross),

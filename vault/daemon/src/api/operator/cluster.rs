@@ -8,6 +8,7 @@ use coffer_core::cluster::api_port::ApiChange;
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::Role;
+use coffer_core::number::saturate;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::{LockProgress, Manager, OpenedUnlockKey, UnlockKeys};
 use coffer_proto::v1::cluster_server::Cluster;
@@ -112,7 +113,7 @@ impl Cluster for Daemon {
             let recoverable = Some(RecoverableState {
                 term: recoverable.term,
                 last_index: recoverable.last_index,
-                at: i64::try_from(recoverable.at.nanos()).unwrap_or(i64::MAX),
+                at: saturate(recoverable.at.nanos()),
                 members: recoverable.members,
                 probed: Vec::new(),
             });
@@ -269,7 +270,7 @@ impl Cluster for Daemon {
             disk_stalled_ms: status::disk_stalled_ms(&manager),
             cluster_id: cluster.id.to_string(),
             node_id: local.node_id.to_string(),
-            created_at: i64::try_from(cluster.meta.created_at.nanos()).unwrap_or(i64::MAX),
+            created_at: saturate(cluster.meta.created_at.nanos()),
             advertise_addr: local.addr,
             index: local.index,
             version_index: cluster.meta.version_index,
@@ -530,7 +531,7 @@ fn recoverable_state(preview: ForcePreview) -> RecoverableState {
     RecoverableState {
         term,
         last_index,
-        at: i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX),
+        at: saturate(timestamp.nanos()),
         members: Vec::new(),
         probed: probed.collect(),
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use coffer_core::access::{Kind, Verb};
+use coffer_core::number::saturate;
 use coffer_core::state::event::{Change, Event};
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
@@ -132,7 +133,7 @@ fn message(event: Event) -> v1::Event {
 
     v1::Event {
         index: event.index,
-        at: i64::try_from(event.at.nanos()).unwrap_or(i64::MAX),
+        at: saturate(event.at.nanos()),
         kind: event.kind.to_wire(),
         action: event.action.to_wire(),
         id: event.id.to_string(),

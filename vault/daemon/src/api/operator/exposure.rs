@@ -7,6 +7,7 @@ use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::exposure::{Case, CaseAction, Signature, Subject};
 use coffer_core::limits::PAGE_MAX;
 use coffer_core::node::Role;
+use coffer_core::number::saturate;
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::command::Action;
 use coffer_core::state::{Duplicates, Entry, Report, State};
@@ -213,7 +214,7 @@ pub(super) async fn change_case(
         manager.decide_items(&context, &view.state, &report, decision, &items, &note).await?
     };
 
-    response.changed_count = count(changed.len());
+    response.changed_count = saturate(changed.len());
     changed.truncate(PATTERNS_MAX);
     problems.dedup();
     problems.truncate(PATTERNS_MAX);
@@ -345,8 +346,8 @@ fn encode_case(permissions: &Permissions, case: &Case) -> v1::ExposureCase {
         subject: permissions.case_title(case).to_owned(),
         opened: Some(opened),
         closed_at: case.closed_at.map(nanos),
-        items: count(visible().count()),
-        open_items: count(visible().filter(|item| !item.state.is_closed()).count()),
+        items: saturate(visible().count()),
+        open_items: saturate(visible().filter(|item| !item.state.is_closed()).count()),
     }
 }
 
@@ -367,7 +368,7 @@ fn encode_entry(
     holders.retain(|(service, holder)| {
         holder.kind != HolderKind::Volume || !in_use.contains(&(service, holder.node))
     });
-    let holder_count = count(holders.len());
+    let holder_count = saturate(holders.len());
 
     let holders = holders.into_iter().take(HOLDERS_NAMED_MAX).map(|(service, holder)| {
         let node = state.node_name(holder.node);
@@ -410,8 +411,4 @@ fn encode_signature(signature: &Signature) -> v1::ExposureSignature {
 
 fn timestamp(nanos: i64) -> Timestamp {
     Timestamp::from_nanos(nanos.try_into().unwrap_or(0))
-}
-
-fn count(count: usize) -> u64 {
-    count.try_into().unwrap_or(u64::MAX)
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::HOLDERS_SHOWN_MAX;
+use coffer_core::number::saturate;
 use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::{Class, Secret};
 use coffer_core::service::Service;
@@ -258,7 +259,7 @@ pub(super) fn add_volume_holders(
             status.warnings.push(format!("container {} on {host} {problem}", reported.name));
         }
         status.holders.push(v1::VolumeHolder {
-            outdated: outdated.try_into().unwrap_or(u32::MAX),
+            outdated: saturate(outdated),
             state: holder.map_or_default(|holder| holder.state.to_wire()),
             reason: holder.map_or_default(Holder::reason),
             is_pending: holder.is_some_and(Holder::is_pending),

@@ -8,6 +8,7 @@ use coffer_core::access::{
 };
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::limits::GROUP_CHANGE_MAX;
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
@@ -174,7 +175,7 @@ pub(super) fn encode_identity(
         groups: identity.groups.iter().map(ToString::to_string).collect(),
         logins: identity.logins.iter().map(|login| format_login(state, login)).collect(),
         tokens: identity.tokens.iter().map(encode_token).collect(),
-        sessions: u32::try_from(sessions).unwrap_or(u32::MAX),
+        sessions: saturate(sessions),
         is_suspended: identity.is_suspended,
         until: expiry_to_nanos(identity.until),
         invited_until: identity

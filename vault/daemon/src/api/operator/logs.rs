@@ -10,6 +10,7 @@ use coffer_agent::{LINE_KIB_MAX, LogLine, Range, TaskSelection};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::node::{Node, Role};
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_manager::client::peers;
@@ -142,7 +143,7 @@ async fn stream_remote(
             reference: service.to_string(),
             follow: range.follow,
             tail: range.tail,
-            since: i64::try_from(range.since).unwrap_or(i64::MAX),
+            since: saturate(range.since),
         };
         let call = peers::logs(manager.dialer(), node.id.as_str(), request);
         let error = match timeout(WORKER_CALL_MAX, call).await {
@@ -237,7 +238,7 @@ pub(in crate::api) fn chunk(line: LogLine) -> LogsChunk {
     LogsChunk {
         task_id: line.task.to_string(),
         stream: stream.into(),
-        at: i64::try_from(line.at_nanos).unwrap_or(i64::MAX),
+        at: saturate(line.at_nanos),
         line: line.bytes.into_vec(),
         ..LogsChunk::default()
     }

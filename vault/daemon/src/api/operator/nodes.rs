@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use coffer_core::labels::Labels;
 use coffer_core::node::{Availability, ConfirmedAttributes, Node, Role, is_one_word};
+use coffer_core::number::saturate;
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_manager::Reenrollment;
 use coffer_proto::v1;
@@ -136,7 +137,7 @@ impl Nodes for Daemon {
         let rejoin_deadline = until_secs.saturating_mul(1_000_000_000);
         Ok(Response::new(v1::ReenrollNodeResponse {
             node_id: node.to_string(),
-            rejoin_deadline: i64::try_from(rejoin_deadline).unwrap_or(i64::MAX),
+            rejoin_deadline: saturate(rejoin_deadline),
             token: token.map_or_else(String::new, |token| token.to_string()),
             advertise_addr: local.addr,
             index: local.index,

@@ -4,6 +4,7 @@
 use coffer_core::access::{Names, PolicyChange, PolicyFile};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::IDENTITY_BINDINGS_MAX;
+use coffer_core::number::saturate;
 use coffer_core::state::command::Action;
 use coffer_core::state::{Effect, FactChange, PermissionChange, Plan, Sample, State};
 use coffer_manager::{Manager, RequestContext};
@@ -134,7 +135,7 @@ pub(super) fn encode_effect(effect: Effect) -> v1::Effect {
     let PermissionChange { is_gain, names, kind, verbs, except, from, until } = effect.change;
     let sample_to = |Sample { first, count, is_truncated }| v1::Sample {
         first,
-        count: u64::try_from(count).unwrap_or(u64::MAX),
+        count: saturate(count),
         is_truncated,
     };
     v1::Effect {

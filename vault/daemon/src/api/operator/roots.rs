@@ -5,6 +5,7 @@ use coffer_core::cluster::Cluster;
 use coffer_core::cluster::root::RootChange;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Node, NodeStatus};
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_manager::{
     Manager, RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
@@ -126,7 +127,7 @@ fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, St
         rotation,
         last_rotation: cluster.roots.last_rotation,
         down_managers: down_managers.map(|node| root_node(node)).collect(),
-        backup_at: i64::try_from(backup).unwrap_or(i64::MAX),
+        backup_at: saturate(backup),
         index: 0,
         bundle: cluster.bundle(),
         external: cluster.signer().external.iter().map(HttpsUrl::to_string).collect(),
@@ -155,15 +156,14 @@ fn rotation(
         Phase::Retiring => v1::RootPhase::Retiring,
         Phase::Withdrawing => v1::RootPhase::Withdrawing,
     };
-    let count = |nodes: usize| u64::try_from(nodes).unwrap_or(u64::MAX);
 
     v1::RootRotation {
         id: rotation.id,
         phase: phase.into(),
         digest: RootDigest::of(target).bytes().to_vec(),
-        nodes: count(outlook.counted),
-        certified: count(outlook.certified),
-        trusting: count(outlook.trusting),
+        nodes: saturate::<u64>(outlook.counted),
+        certified: saturate::<u64>(outlook.certified),
+        trusting: saturate::<u64>(outlook.trusting),
         stale: root_nodes(state, outlook.stale.iter()),
         missing: root_nodes(state, outlook.missing.iter().take(MISSING_SHOWN_MAX)),
         is_aborted,

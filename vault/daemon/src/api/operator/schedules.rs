@@ -3,6 +3,7 @@
 use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::name::ServiceName;
+use coffer_core::number::saturate;
 use coffer_core::secret::Class;
 use coffer_core::secret::rotation::{Rotation, RotationChange, Schedule, Users};
 use coffer_manager::Manager;
@@ -46,10 +47,10 @@ fn parse_schedule(
         schedule.users = (!users.is_empty()).then(|| Users::parse(users)).transpose()?;
     }
     if let Some(canary) = request.canary {
-        schedule.canary = u8::try_from(canary).unwrap_or(u8::MAX);
+        schedule.canary = saturate::<u8>(canary);
     }
     if let Some(length) = request.length {
-        schedule.length = usize::try_from(length).unwrap_or(usize::MAX);
+        schedule.length = saturate::<usize>(length);
     }
     Ok(schedule.checked()?)
 }
@@ -92,7 +93,7 @@ pub(in crate::api) fn describe(
         job: job.unwrap_or_default().to_owned(),
         users: schedule.users.as_ref().map_or_default(Users::to_string),
         canary: schedule.canary.into(),
-        length: u32::try_from(schedule.length).unwrap_or(u32::MAX),
+        length: saturate(schedule.length),
         timeout_secs: schedule.timeout_secs,
         author: rotation.author.as_ref().map_or_else(|| "root".to_owned(), ToString::to_string),
         is_paused: rotation.paused_index.is_some(),

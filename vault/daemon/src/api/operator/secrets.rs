@@ -7,6 +7,7 @@ use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::SecretName;
+use coffer_core::number::saturate;
 use coffer_core::secret::rotation::RotationChange;
 use coffer_core::secret::{Class, Secret, VersionLabel, VersionLimit, VersionRef, fields};
 use coffer_core::state::command::{RolledBack, UpdateObject};
@@ -227,7 +228,7 @@ pub(in crate::api) async fn rotate_secrets(
     if merge && !matches!(versions.as_slice(), [only] if only.is_object) {
         return Err(RequestError::Merge.into());
     }
-    let canary_count = u8::try_from(canary).unwrap_or(u8::MAX);
+    let canary_count = saturate::<u8>(canary);
     let readers =
         if keep_pending || canary_count > 0 { Readers::First(canary_count) } else { Readers::All };
     let versions: Result<Vec<_>, _> =
@@ -390,7 +391,7 @@ pub(in crate::api) async fn activate_versions(
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
     let context = context.map(|context| context.forced_if(request.get_ref().force));
-    let canary = u8::try_from(request.get_ref().canary).unwrap_or(u8::MAX);
+    let canary = saturate::<u8>(request.get_ref().canary);
     let parse_target = |value: v1::ActivateSecret| {
         let version = match value.version.as_str() {
             "" => VersionRef::Label(VersionLabel::pending()),

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
+use coffer_core::number::saturate;
 use coffer_core::service::task::Task;
 use coffer_core::state::State;
 use coffer_manager::{CallError, Changed};
@@ -204,7 +205,7 @@ impl Services for Daemon {
         let manager = self.manager()?;
         let context = convert::request_context(&request, &[])?;
         let (killed, engines) = manager.kill_tasks(context, &request.get_ref().reference).await?;
-        let killed = u64::try_from(killed).unwrap_or(u64::MAX);
+        let killed = saturate::<u64>(killed);
         Ok(Response::new(KillTasksResponse { killed, engines: engines.into_iter().collect() }))
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use coffer_core::access::{Kind, Permissions, Verb};
+use coffer_core::number::saturate;
 use coffer_core::schedule::{JobProgress, desired_tasks, placement_blocker};
 use coffer_core::service::task::TaskState;
 use coffer_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
@@ -42,7 +43,7 @@ pub(super) fn summary(state: &State, permissions: &Permissions, service: &Servic
         created_at: nanos(service.meta.created_at),
         updated_at: nanos(service.meta.updated_at),
         spec: Some(spec_to(&service.spec)),
-        running_tasks: u64::try_from(running).unwrap_or(u64::MAX),
+        running_tasks: saturate(running),
         previous: service.previous.as_deref().map(spec_to),
         update: service.update.as_ref().map(message::encode_status),
         desired_tasks: job.map_or_else(|| desired_tasks(state, service), |job| job.desired),

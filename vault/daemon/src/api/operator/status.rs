@@ -9,6 +9,7 @@ use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::health::unlock::locked_warnings;
 use coffer_core::health::{Warning, warnings};
 use coffer_core::health::{driver_warning, local_expiry_warning};
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::admission::certificate_lifetime_secs;
@@ -90,7 +91,6 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
             .filter(|controller| !controller.failure.is_empty())
             .for_each(|controller| HIDDEN.clone_into(&mut controller.failure));
     }
-    let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let warnings = warnings(&facts).into_iter().map(warning);
     let volumes = permissions
         .list(Kind::Service, state.services(), None)
@@ -122,11 +122,11 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         root_expiry: facts.root_expiry_secs,
         key_epoch: state.epoch().0,
         level: state.level().0,
-        secrets: count(permissions.count(Kind::Secret, state.secrets())),
-        configs: count(permissions.count(Kind::Config, state.configs())),
-        services: count(permissions.count(Kind::Service, state.services()) - volumes),
-        volumes: count(volumes),
-        nodes: count(state.nodes().count()),
+        secrets: saturate::<u64>(permissions.count(Kind::Secret, state.secrets())),
+        configs: saturate::<u64>(permissions.count(Kind::Config, state.configs())),
+        services: saturate::<u64>(permissions.count(Kind::Service, state.services()) - volumes),
+        volumes: saturate::<u64>(volumes),
+        nodes: saturate::<u64>(state.nodes().count()),
         node_id: manager.node_id().to_string(),
         managers: managers.into_iter().map(manager_state).collect(),
         locked: false,
@@ -162,7 +162,7 @@ fn certificate_expiry_secs(manager: &Manager, state: &State) -> u64 {
 }
 
 fn nanos(timestamp: Timestamp) -> i64 {
-    i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX)
+    saturate(timestamp.nanos())
 }
 
 fn controller((name, status): (&'static str, ControllerStatus)) -> v1::ControllerState {
@@ -183,7 +183,7 @@ fn backups(backups: &Backups) -> v1::BackupState {
     if let Some(schedule) = &backups.schedule {
         (state.every_secs, state.keep) = (schedule.every_secs, schedule.keep);
         state.dir.clone_from(&schedule.dir);
-        state.recipients = u32::try_from(schedule.recipients.len()).unwrap_or(u32::MAX);
+        state.recipients = saturate::<u32>(schedule.recipients.len());
     }
     if let Some(backup) = backups.completed {
         (state.verified_at, state.verified_node_id) = (nanos(backup.at), backup.node.to_string());

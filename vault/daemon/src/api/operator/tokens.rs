@@ -2,6 +2,7 @@
 
 use coffer_core::cluster::join_token::{JoinTokenStatus, Token};
 use coffer_core::node::Role;
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_manager::{CreateTokenError, JoinTokenOptions};
 use coffer_proto::v1;
@@ -68,7 +69,7 @@ impl Tokens for Daemon {
 }
 
 fn token_message(token: &Token, now: Timestamp) -> v1::Token {
-    let nanos = |timestamp: Timestamp| i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX);
+    let nanos = |timestamp: Timestamp| saturate::<i64>(timestamp.nanos());
     let role = match token.role {
         Role::Worker => v1::NodeRole::Worker,
         Role::Manager => v1::NodeRole::Manager,

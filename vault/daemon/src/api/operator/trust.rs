@@ -7,6 +7,7 @@ use coffer_core::access::{
     TokenDigest,
 };
 use coffer_core::limits::ACCESS_TOKEN_NS;
+use coffer_core::number::saturate;
 use coffer_core::state::command::Action;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
@@ -39,7 +40,7 @@ pub(super) fn issuer_messages(manager: &Manager, policy: &Policy) -> Vec<v1::Lis
         v1::ListedIssuer {
             issuer: Issuer { keys: None, ..Issuer::clone(issuer) }.to_line(),
             has_static_keys: issuer.keys.is_some(),
-            keys: u32::try_from(keys).unwrap_or(u32::MAX),
+            keys: saturate(keys),
             error: error.unwrap_or_default(),
         }
     };

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
 use coffer_core::id::NodeId;
 use coffer_core::limits::{HOLDER_TEXT_BYTES_MAX, NODES_MAX};
+use coffer_core::number::saturate;
 use coffer_core::service::volume::{CopyState, VolumeSpec};
 use coffer_core::service::{Service, TaskSpec};
 use coffer_core::state::State;
@@ -226,8 +227,8 @@ fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Vo
         state: copies
             .first()
             .map_or_else(|| VolumeState::Unplaced.into(), |(state, ..)| state.to_wire()),
-        ready_nodes: ready.try_into().unwrap_or(u32::MAX),
-        total_nodes: copies.len().try_into().unwrap_or(u32::MAX),
+        ready_nodes: saturate(ready),
+        total_nodes: saturate(copies.len()),
         ..v1::Volume::default()
     }
 }

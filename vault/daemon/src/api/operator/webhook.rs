@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use coffer_core::cluster::Cluster;
+use coffer_core::number::saturate;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_core::webhook::{Endpoint, Message, Webhook, WebhookChange, encode_key};
 use coffer_os::entropy;
@@ -47,7 +48,7 @@ impl v1::webhook_server::Webhook for Daemon {
         Ok(Response::new(v1::WebhookState {
             origin: endpoint.origin(),
             has_ca: endpoint.ca().is_some(),
-            queued: u64::try_from(webhook.queue.len()).unwrap_or(u64::MAX),
+            queued: saturate(webhook.queue.len()),
             delivered: webhook.status.delivered,
             dropped: webhook.status.dropped,
             failure: webhook.status.failure.clone().unwrap_or_default(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::access::{Kind, RequiredPermission, Verb};
 use coffer_core::name::ServiceName;
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::state::command::Action;
 use coffer_core::state::{CertificateStatus, TaskCertificateState};
@@ -177,7 +178,7 @@ impl Certs for Daemon {
 
         Ok(Response::new(v1::TaskCertsResponse {
             certs: certs.iter().take(TASK_CERTS_MAX).map(to_message).collect(),
-            omitted: u64::try_from(omitted).unwrap_or(u64::MAX),
+            omitted: saturate(omitted),
         }))
     }
 }

@@ -1,5 +1,6 @@
 //! Converts container options to the format of a stock Docker Engine.
 
+use coffer_core::number::saturate;
 use coffer_core::service::{self, ContainerOptions, Source};
 use coffer_manager::client::wire::encode_port;
 use coffer_proto::swarmkit::{
@@ -12,10 +13,6 @@ use coffer_proto::swarmkit::{
 const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 /// The label that marks a predefined network, which every engine has.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
-
-fn saturating_i64(size: u64) -> i64 {
-    i64::try_from(size).unwrap_or(i64::MAX)
-}
 
 /// Adds the options to a container spec.
 pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) -> ContainerSpec {
@@ -59,7 +56,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         hosts: dns.hosts.iter().map(|entry| host(entry)).collect(),
         read_only: *is_read_only,
         init: init.map(|value| Flag { value }),
-        pids_limit: saturating_i64(limits.pids),
+        pids_limit: saturate::<i64>(limits.pids),
         sysctls: sysctls.clone(),
         capability_add: privileges.added.clone(),
         capability_drop: privileges.dropped.clone(),
@@ -96,7 +93,7 @@ fn mount(mount: &service::Mount) -> Mount {
         Source::Tmpfs { bytes, mode } => {
             message.r#type = 2;
             message.tmpfs_options =
-                Some(TmpfsOptions { size_bytes: saturating_i64(*bytes), mode: *mode });
+                Some(TmpfsOptions { size_bytes: saturate::<i64>(*bytes), mode: *mode });
         }
     }
     message
@@ -105,8 +102,8 @@ fn mount(mount: &service::Mount) -> Mount {
 /// Returns the task's resource limits and reservations.
 pub(super) fn resources(options: &ContainerOptions) -> ResourceRequirements {
     let to_resources = |nano_cpus, memory_bytes| {
-        let nano_cpus = saturating_i64(nano_cpus);
-        let memory_bytes = saturating_i64(memory_bytes);
+        let nano_cpus = saturate::<i64>(nano_cpus);
+        let memory_bytes = saturate::<i64>(memory_bytes);
         Some(Resources { nano_cpus, memory_bytes })
     };
     ResourceRequirements {

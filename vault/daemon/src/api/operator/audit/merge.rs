@@ -7,6 +7,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use coffer_core::audit::Log;
+use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::PAGE_RECORDS_MAX;
 use coffer_proto::v1;
@@ -270,7 +271,7 @@ impl Merge {
     }
 
     async fn fill(&mut self, nodes: &AuditFetcher) {
-        let share = BUFFERED / u32::try_from(self.sources.len().max(1)).unwrap_or(u32::MAX);
+        let share = BUFFERED / saturate::<u32>(self.sources.len().max(1));
         let limit = share.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX);
         let backwards = self.is_backwards;
         let mut fills = Vec::new();

@@ -9,6 +9,7 @@ use coffer_core::audit::{ClusterAction, Log};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::name::PATH_BYTES_MAX;
+use coffer_core::number::saturate;
 use coffer_core::service::Service;
 use coffer_core::state::State;
 use coffer_manager::client::audit::OPENS;
@@ -63,7 +64,7 @@ impl Query {
         }
 
         let is_backwards = request.since.is_none() && request.after.is_none();
-        let limit = match usize::try_from(request.limit).unwrap_or(usize::MAX) {
+        let limit = match saturate::<usize>(request.limit) {
             0 if is_backwards => PAGE_DEFAULT,
             0 => usize::MAX,
             limit => limit,

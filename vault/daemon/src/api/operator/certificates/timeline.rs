@@ -3,6 +3,7 @@
 use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::health::timeline::{KINDS, Timeline, TimelineEntry};
 use coffer_core::limits::PAGE_DEFAULT;
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_proto::v1;
@@ -28,15 +29,17 @@ pub(super) fn page(
         timeline.fold();
     }
 
-    let total = |view: &str| saturating_u64(select(&timeline, view).map(|entry| entry.count).sum());
-    let offset = usize::try_from(request.offset).unwrap_or(usize::MAX);
+    let total = |view: &str| {
+        saturate::<u64>(select(&timeline, view).map(|entry| entry.count).sum::<usize>())
+    };
+    let offset = saturate::<usize>(request.offset);
     let mut rest = select(&timeline, &request.show).skip(offset);
     let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
     let forbidden = kinds.filter(|kind| permissions.require_some(Verb::See, *kind).is_err());
 
     Ok(v1::TimelineResponse {
         entries: rest.by_ref().take(PAGE_DEFAULT).map(message).collect(),
-        next: rest.next().map_or(0, |_| saturating_u64(offset.saturating_add(PAGE_DEFAULT))),
+        next: rest.next().map_or(0, |_| saturate(offset.saturating_add(PAGE_DEFAULT))),
         counts: views.map(|view| (view.to_owned(), total(view))).collect(),
         is_truncated: timeline.is_truncated,
         forbidden: forbidden.map(|kind| kind.to_string()).collect(),
@@ -60,10 +63,6 @@ fn message(entry: &TimelineEntry) -> v1::TimelineEntry {
         expiry_secs: entry.validity.not_after_secs,
         is_automatic: entry.is_automatic,
         needs_attention: entry.needs_attention,
-        count: saturating_u64(entry.count),
+        count: saturate(entry.count),
     }
-}
-
-fn saturating_u64(count: usize) -> u64 {
-    u64::try_from(count).unwrap_or(u64::MAX)
 }

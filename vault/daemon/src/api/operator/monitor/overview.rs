@@ -6,6 +6,7 @@ use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::health::timeline::Timeline;
 use coffer_core::name::Folded;
 use coffer_core::node::{NodeStatus, Role};
+use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::Manager;
@@ -119,9 +120,9 @@ async fn summarize(
 fn add_workers(overview: &mut v1::ClusterOverview, manager: &Manager, state: &State) {
     let mut workers: Vec<_> = state.nodes().filter(|node| node.role == Role::Worker).collect();
     workers.sort_by_key(|&node| (node.status == NodeStatus::Ready, &node.hostname));
-    overview.worker_count = count(workers.len());
+    overview.worker_count = saturate(workers.len());
     overview.workers_not_ready =
-        count(workers.partition_point(|node| node.status != NodeStatus::Ready));
+        saturate(workers.partition_point(|node| node.status != NodeStatus::Ready));
     let raft = manager.consensus().raft_status();
     overview.workers =
         workers.iter().take(ENTRIES_MAX).map(|node| convert::node(node, &raft)).collect();
@@ -136,7 +137,7 @@ fn add_requests(
     let visible = state.policy().requests_for(permissions, None, now);
     let mut pending: Vec<_> = visible.filter(|request| request.decision.is_none()).collect();
     pending.sort_by_key(|request| request.until);
-    overview.request_count = count(pending.len());
+    overview.request_count = saturate(pending.len());
     for request in pending.iter().take(ENTRIES_MAX) {
         let binding = encode_binding(&request.grant.binding(now));
         overview.requests.push(v1::Binding { until: nanos(request.until), ..binding });
@@ -204,8 +205,4 @@ impl IssuedCertificates {
 
 fn from_secs(secs: u64) -> Timestamp {
     Timestamp::from_nanos(secs.saturating_mul(1_000_000_000))
-}
-
-fn count(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }
