@@ -42,7 +42,8 @@ pub const CALL_PATHS: &[&str] = &{paths:#?};
 /// The services that `route` serves.
 pub const USER_SERVICES: &[&str] = &{names:#?};
 
-/// Passes a call to the service that its path names, or returns `None` if users have no such service.
+/// Passes a call to the service that its path names, or returns `None` if users have no such
+/// service.
 pub fn route<T>(handler: Arc<T>, call: Call) -> Option<ResponseFuture>
 where
     T: {traits},

@@ -1,5 +1,6 @@
-//! The web console. It renders pages from ordinary `coffer.v1` calls, and has no permissions of its own. It
-//! remembers only the names and version numbers of its last changes, so that it can undo them.
+//! The web console. It renders pages from ordinary `coffer.v1` calls, and has no permissions of its
+//! own. It remembers only the names and version numbers of its last changes, so that it can undo
+//! them.
 //!
 //! All pages are directly below one random path and take their parameters from the query string, so
 //! every link is relative.

@@ -250,7 +250,8 @@ pub const USER_SERVICES: &[&str] = &[
     "coffer.v1.CertAuthority",
 ];
 
-/// Passes a call to the service that its path names, or returns `None` if users have no such service.
+/// Passes a call to the service that its path names, or returns `None` if users have no such
+/// service.
 pub fn route<T>(handler: Arc<T>, call: Call) -> Option<ResponseFuture>
 where
     T: v1::access_server::Access

@@ -1002,7 +1002,8 @@ pub mod sessions_client {
             let path = PathAndQuery::from_static("/coffer.v1.Sessions/Lookup");
             client::unary(&mut self.0, path, request.into_request()).await
         }
-        /// Creates a child session, which has the caller's permissions and is valid only while its parent is.
+        /// Creates a child session, which has the caller's permissions and is valid only while its parent
+        /// is.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSessionRequest>,
@@ -1044,7 +1045,8 @@ pub mod sessions_server {
             &self,
             request: tonic::Request<super::OwnSessionRequest>,
         ) -> impl Future<Output = Reply<super::BearerSession>> + Send;
-        /// Creates a child session, which has the caller's permissions and is valid only while its parent is.
+        /// Creates a child session, which has the caller's permissions and is valid only while its parent
+        /// is.
         fn create(
             &self,
             request: tonic::Request<super::CreateSessionRequest>,
@@ -8670,7 +8672,8 @@ pub struct MonitorHeartbeat {
 /// Contains only objects that the caller may see. Each list has just its first few entries.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterOverview {
-    /// Absent if the caller may not see the cluster, in which case `refusal` names the missing permission.
+    /// Absent if the caller may not see the cluster, in which case `refusal` names the missing
+    /// permission.
     #[prost(message, optional, tag = "1")]
     pub status: ::core::option::Option<StatusResponse>,
     #[prost(string, tag = "2")]

@@ -1,6 +1,7 @@
 //! Access control (see `docs/how-to/access.md`). A binding grants a role on all objects whose names
-//! match a pattern, and `Permissions` makes every access decision. `state/access/required_permissions` defines the permissions that
-//! each command requires, and `calls` defines those that each API call requires.
+//! match a pattern, and `Permissions` makes every access decision.
+//! `state/access/required_permissions` defines the permissions that each command requires, and
+//! `calls` defines those that each API call requires.
 
 mod approval;
 mod approver;

@@ -1,7 +1,7 @@
 //! Secrets as a key-value store of JSON objects, which is how Vault's clients see them.
 //!
-//! These are the same secrets with the same permissions. The differences are that a write creates or
-//! rotates as needed, and that secrets are grouped into mounts and folders.
+//! These are the same secrets with the same permissions. The differences are that a write creates
+//! or rotates as needed, and that secrets are grouped into mounts and folders.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! Go templates, rendered per task as in Swarm. They can appear in secrets and configs created with
-//! a template driver, in environment variables and in hostnames. The CLI's `--format` uses them too.
+//! a template driver, in environment variables and in hostnames. The CLI's `--format` uses them
+//! too.
 //!
 //! A secret's template is itself secret, so error messages never quote it.
 

@@ -1,4 +1,5 @@
-//! Checks that a credential has only the permissions that it needs, and that revoking it is complete.
+//! Checks that a credential has only the permissions that it needs, and that revoking it is
+//! complete.
 
 mod random;
 

@@ -100,8 +100,8 @@ impl Policy {
     }
 
     /// Checks that this caller is the right person to open or close a request. For example, callers
-    /// cannot approve their own requests. These checks do not depend on permissions, so they also apply
-    /// to root.
+    /// cannot approve their own requests. These checks do not depend on permissions, so they also
+    /// apply to root.
     pub(crate) fn require_permitted_caller(
         &self,
         change: &RequestChange,

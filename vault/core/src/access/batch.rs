@@ -1,7 +1,7 @@
 //! Applies the changes from a policy file as a single Raft entry. Each change requires the same
-//! permissions as it would on its own, and all are checked against the permissions the caller had before the
-//! batch. A caller therefore cannot be locked out halfway through, or use an earlier change in the
-//! batch to gain more permissions.
+//! permissions as it would on its own, and all are checked against the permissions the caller had
+//! before the batch. A caller therefore cannot be locked out halfway through, or use an earlier
+//! change in the batch to gain more permissions.
 
 use std::fmt;
 
@@ -17,8 +17,8 @@ use crate::limits::{GROUPS_MAX, IDENTITIES_MAX};
 use crate::time::Timestamp;
 
 impl Policy {
-    /// Returns the index of the Raft entry that last changed permissions or logins, or 0 if there is
-    /// none. Changes to sessions and to open access requests do not advance this index.
+    /// Returns the index of the Raft entry that last changed permissions or logins, or 0 if there
+    /// is none. Changes to sessions and to open access requests do not advance this index.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -39,9 +39,9 @@ impl Policy {
         )))
     }
 
-    /// Returns the permissions that a batch requires. Each change is evaluated against the policy that
-    /// the earlier changes produce. For example, adding a group member requires the permissions that the
-    /// group has at that point in the batch.
+    /// Returns the permissions that a batch requires. Each change is evaluated against the policy
+    /// that the earlier changes produce. For example, adding a group member requires the
+    /// permissions that the group has at that point in the batch.
     pub(super) fn permissions_for_batch(
         &self,
         batch: &Batch,

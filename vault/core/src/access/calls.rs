@@ -1,7 +1,7 @@
 //! A single table of every API call and the kinds of caller that may make it.
 //!
-//! For users, the table gives only the minimum permission that a call requires. Access to specific names
-//! is checked later, against the command or the results.
+//! For users, the table gives only the minimum permission that a call requires. Access to specific
+//! names is checked later, against the command or the results.
 
 use super::role::Kind::{Access, Audit, Cert, Cluster, Config, Node, Secret, Service};
 use super::role::Verb::{Read, Register, Remove, See, Use, Write};

@@ -1,5 +1,5 @@
-//! Queries that report who has a permission and who could grant it. They evaluate the same bindings that
-//! are used to authorize calls.
+//! Queries that report who has a permission and who could grant it. They evaluate the same bindings
+//! that are used to authorize calls.
 
 use super::identity::Binding;
 use super::names::IdentityName;

@@ -315,7 +315,8 @@ impl PolicyFile {
         tests.claims.iter().filter_map(failure).collect()
     }
 
-    /// Builds the policy that the file describes. Logins are omitted, since only permissions are tested.
+    /// Builds the policy that the file describes. Logins are omitted, since only permissions are
+    /// tested.
     fn policy(&self) -> Policy {
         let mut policy = Policy::empty();
         for (fact, Declaration { until, .. }) in &self.facts {
@@ -346,8 +347,9 @@ impl PolicyFile {
 }
 
 impl Claim {
-    /// Returns an error message if the test fails. A `can` test passes if the identity has the permission
-    /// on every matching name, and a `cannot` test passes if it has the permission on none of them.
+    /// Returns an error message if the test fails. A `can` test passes if the identity has the
+    /// permission on every matching name, and a `cannot` test passes if it has the permission on
+    /// none of them.
     fn failure(&self, policy: &Policy, now: Timestamp) -> Option<String> {
         let Self { can, identity, verb, kind, names, .. } = self;
         let permissions = policy.permissions_of_name(identity, now);

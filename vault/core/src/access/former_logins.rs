@@ -1,7 +1,8 @@
 //! Remembers whose a login was after it has been removed, so that a case can still block it.
 //!
 //! Removing an identity does not end all of its logins. An account at an OIDC provider gets a new
-//! identity at its next login, and a local user falls back to the permissions of the socket's group.
+//! identity at its next login, and a local user falls back to the permissions of the socket's
+//! group.
 
 use std::collections::BTreeSet;
 

@@ -10,8 +10,9 @@ use crate::name::SecretName;
 use crate::time::Timestamp;
 
 impl Policy {
-    /// Returns the identities that have permissions on `to` which they lack on `from`, or have there for a
-    /// shorter time, grouped by those permissions. Suspended identities are treated as active.
+    /// Returns the identities that have permissions on `to` which they lack on `from`, or have
+    /// there for a shorter time, grouped by those permissions. Suspended identities are treated as
+    /// active.
     pub fn gains(
         &self,
         from: &SecretName,

@@ -1,6 +1,6 @@
 //! Decides whether a caller may currently perform an action (a `Verb`) on a named object. Every
-//! access check goes through here. Permissions are purely additive, so the order of bindings does not
-//! matter.
+//! access check goes through here. Permissions are purely additive, so the order of bindings does
+//! not matter.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -32,8 +32,8 @@ pub struct RequiredPermission {
     pub until: Timestamp,
     /// The object's ID, if the caller referred to the object by ID and so might not know its name.
     pub id: Option<ObjectId>,
-    /// A description of the action for the error message. It is used when naming the missing permission
-    /// would be confusing or would reveal an object that the caller may not see.
+    /// A description of the action for the error message. It is used when naming the missing
+    /// permission would be confusing or would reveal an object that the caller may not see.
     pub action: Option<&'static str>,
 }
 
@@ -63,8 +63,8 @@ impl RequiredPermission {
         Self { action: Some(action), ..self }
     }
 
-    /// Returns the permission required to grant a binding. Only admins have this right. No further check
-    /// is needed, because the admin role includes the permissions of every other role.
+    /// Returns the permission required to grant a binding. Only admins have this right. No further
+    /// check is needed, because the admin role includes the permissions of every other role.
     pub fn to_grant(binding: &Binding) -> Self {
         #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::GrantOutlivesGranter) {
@@ -119,8 +119,8 @@ pub struct Permissions {
 }
 
 impl Policy {
-    /// Returns the permissions of a local user who is connected to a manager's socket. If the user's
-    /// identity is suspended, the user does not get the socket group's permissions either.
+    /// Returns the permissions of a local user who is connected to a manager's socket. If the
+    /// user's identity is suspended, the user does not get the socket group's permissions either.
     pub fn permissions_of_user(&self, user: Option<Login>, now: Timestamp) -> Permissions {
         let identity = user.clone().and_then(|user| self.owner(&Credential::Login(user)));
         if identity.is_none() && user.is_some_and(|user| self.require_unblocked(&user).is_err()) {
@@ -213,8 +213,8 @@ impl Permissions {
         self.bindings.iter().flat_map(|list| list.iter()).filter(|binding| self.now < binding.until)
     }
 
-    /// Returns a binding that gives the caller the required permission. Root's permissions do not come from a
-    /// binding.
+    /// Returns a binding that gives the caller the required permission. Root's permissions do not
+    /// come from a binding.
     pub fn binding_for(&self, required: &RequiredPermission) -> Option<&Binding> {
         let identity_expiry = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
         let mut candidates =
@@ -279,8 +279,8 @@ impl Permissions {
         Err(RefusalKind::Denied.with_message(format!("this login may not be used from {address}")))
     }
 
-    /// Checks that the caller has a permission. The error names the missing permission without revealing
-    /// which objects exist.
+    /// Checks that the caller has a permission. The error names the missing permission without
+    /// revealing which objects exist.
     pub fn require(&self, required: &RequiredPermission) -> Result<(), AccessRefusal> {
         if self.is_root || self.binding_for(required).is_some() {
             return Ok(());

@@ -372,7 +372,8 @@ impl Policy {
         }
     }
 
-    /// Returns the identities and groups that differ from those in `before`. This is cheap for a recent clone.
+    /// Returns the identities and groups that differ from those in `before`. This is cheap for a
+    /// recent clone.
     pub(crate) fn changed_names(&self, before: &Self) -> BTreeSet<IdentityName> {
         changed_keys(&before.identities, &self.identities)
             .chain(changed_keys(&before.bindings, &self.bindings))

@@ -121,10 +121,10 @@ impl IdentityChange {
 }
 
 impl Policy {
-    /// Returns the permissions that a change requires. Managing identities and groups requires the admin
-    /// role over `*`, while managing a binding requires the admin role over the binding's names.
-    /// Any change that lets someone act as an identity counts as granting all of that identity's
-    /// bindings.
+    /// Returns the permissions that a change requires. Managing identities and groups requires the
+    /// admin role over `*`, while managing a binding requires the admin role over the binding's
+    /// names. Any change that lets someone act as an identity counts as granting all of that
+    /// identity's bindings.
     pub fn required_permissions(
         &self,
         step: &PolicyChange,
@@ -174,8 +174,8 @@ impl Policy {
                 let delegated = identities.filter(|_| enables_login).flat_map(grants_of);
 
                 // The caller must remain an admin for the token's whole lifetime, because tokens do
-                // not appear in policy files and gain any permissions that their identity is granted
-                // later.
+                // not appear in policy files and gain any permissions that their identity is
+                // granted later.
                 let token = change.add_token.iter().map(|token| manage_until(token.until));
                 let delegated = delegated
                     .chain(change.grant.iter().map(RequiredPermission::to_grant))
@@ -236,8 +236,8 @@ impl Policy {
                 && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
     }
 
-    /// Returns the policy that results from a change. The caller's permissions must already have been
-    /// checked.
+    /// Returns the policy that results from a change. The caller's permissions must already have
+    /// been checked.
     pub fn with_change(&self, step: &PolicyChange, now: Timestamp) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
         match step {

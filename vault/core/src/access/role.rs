@@ -145,7 +145,8 @@ mod tests {
         pairs.flat_map(|(verb, kind)| Role::allowing(*verb, *kind).map(|role| (role, *verb, *kind)))
     }
 
-    /// `RequiredPermission::to_grant` relies on the admin role including every other role's permissions.
+    /// `RequiredPermission::to_grant` relies on the admin role including every other role's
+    /// permissions.
     #[test]
     fn admin_has_all_permissions_and_only_admin_grants() {
         assert!(all_permissions().all(|(_, verb, kind)| Role::Admin.allows(verb, kind)));

@@ -87,7 +87,8 @@ impl fmt::Display for Registration {
 }
 
 impl Owner {
-    /// Returns the identity's current permissions. A later identity with the same name does not count.
+    /// Returns the identity's current permissions. A later identity with the same name does not
+    /// count.
     pub fn permissions(&self, policy: &Policy, now: Timestamp) -> Permissions {
         let identity =
             policy.identity(self.name.as_str()).filter(|identity| identity.id == self.id);

@@ -82,7 +82,8 @@ pub struct Item {
 
 words!(
     /// A `duplicate` is a secret that merely has the same value as an exposed one. A `creation`
-    /// is a credential, permission or workload from the subject, and a `key` belongs to the cluster.
+    /// is a credential, permission or workload from the subject, and a `key` belongs to the
+    /// cluster.
     ItemKind, "kind": Access "access", Gap "gap", Creation "creation", Key "key", Config "config",
     Certificates "certificates", Secret "secret", Duplicate "duplicate"
 );
@@ -176,7 +177,8 @@ impl Subject {
         if let Self::Identity(name) | Self::Token(_, name) = self { Some(name) } else { None }
     }
 
-    /// Returns the kind of object whose permissions guard the items. A person's items reveal bindings.
+    /// Returns the kind of object whose permissions guard the items. A person's items reveal
+    /// bindings.
     pub fn guard(&self) -> Kind {
         if self.identity().is_some() { Kind::Access } else { Kind::Secret }
     }

@@ -1,9 +1,9 @@
 //! Volumes: secrets for containers and systemd units that Coffer does not run.
 //!
 //! A volume has a name, grants and a placement. It is stored in the table of services, as
-//! [`Mode::Volume`], and its copy on a node in the table of tasks, so that names, permissions, quotas,
-//! holders and certificates work alike for both. Unlike a task, a copy has no process, is updated
-//! in place, and stays on a node that is drained or down.
+//! [`Mode::Volume`], and its copy on a node in the table of tasks, so that names, permissions,
+//! quotas, holders and certificates work alike for both. Unlike a task, a copy has no process, is
+//! updated in place, and stays on a node that is drained or down.
 //!
 //! Each node reports the containers and units that hold its volumes.
 

@@ -38,8 +38,8 @@ impl State {
             }
             next.set_index(self.index);
             next.record_former_logins(&self.policy);
-            // Advance the catalog index, because permissions affect its listings and clients ignore a
-            // response whose index has not changed.
+            // Advance the catalog index, because permissions affect its listings and clients ignore
+            // a response whose index has not changed.
             self.catalog_index = self.index;
         }
 

@@ -45,8 +45,9 @@ impl State {
         indexes.fold(self.key_deletion_index.max(1), u64::max)
     }
 
-    /// Lists the keys under `path` on which the caller has the permission `verb`, each with its config.
-    /// Keys are cut after the next `separator`, and values count toward the limit if they are read.
+    /// Lists the keys under `path` on which the caller has the permission `verb`, each with its
+    /// config. Keys are cut after the next `separator`, and values count toward the limit if they
+    /// are read.
     pub fn list_keys<'a>(
         &'a self,
         permissions: &Permissions,

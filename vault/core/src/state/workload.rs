@@ -28,8 +28,8 @@ pub use tasks::{TaskCertificatePlan, TaskCertificateState};
 const SERVICES_SHOWN: usize = 5;
 
 impl RequiredPermission {
-    /// Returns the permissions required to get a certificate from a profile, for a service if one is
-    /// given. The `default` profile is open to everyone who may use the service's name.
+    /// Returns the permissions required to get a certificate from a profile, for a service if one
+    /// is given. The `default` profile is open to everyone who may use the service's name.
     pub fn to_certify<'a>(
         profile: &'a str,
         service: Option<&'a str>,

@@ -39,7 +39,8 @@ pub(super) async fn serve_client(
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let reader = Reader::from_request(daemon, &request)?;
 
-    // The permission to read a service is not enough, since anyone who has it could race the client.
+    // The permission to read a service is not enough, since anyone who has it could race the
+    // client.
     let task = view.state.tasks().get(task_id).filter(|task| {
         let expected = view.state.task_spec(task).and_then(|spec| spec.client_digest);
         expected.is_some_and(|expected| expected == digest(&SHA256, &key).as_ref())

@@ -300,8 +300,8 @@ mod tests {
         use leaf::Role::{Manager, Worker};
         let state = state();
         for (n, role, key, now, expected) in [
-            // A manager's certificate only grants a worker's permissions. A manager's permissions require the
-            // peer link.
+            // A manager's certificate only grants a worker's permissions. A manager's permissions
+            // require the peer link.
             (1, Manager, 10, NOW, Caller::Worker),
             (1, Manager, 11, NOW, Caller::Worker),
             // The certificate expired while the connection was open.

@@ -139,8 +139,8 @@ impl CompatServer {
         self.daemon.record_call(RecordedCall { record, key: Some(key) });
     }
 
-    /// Returns the metrics, given the result of `identify`. The sender's permission is checked against
-    /// this manager's own state, because metrics matter most when there is no leader.
+    /// Returns the metrics, given the result of `identify`. The sender's permission is checked
+    /// against this manager's own state, because metrics matter most when there is no leader.
     pub(super) async fn metrics(&self, sender: Result<Peer, Status>) -> Result<Response, Status> {
         let sender = sender?;
         let (Some(Proof::Key(key)), Some(source)) = (&sender.proof, sender.source) else {
@@ -275,8 +275,8 @@ pub(super) fn is_request(bytes: &[u8]) -> bool {
     bytes.split(|byte| *byte == b' ').nth(1).is_some_and(|path| path.starts_with(PREFIX.as_bytes()))
 }
 
-/// Returns a peer that has only a token's permissions. A local peer keeps its user and process for the
-/// audit log.
+/// Returns a peer that has only a token's permissions. A local peer keeps its user and process for
+/// the audit log.
 fn with_token(peer: &Peer, key: KeyDigest, counted_as: LimitKey, source: Source) -> Peer {
     Peer { proof: Some(Proof::Key(key)), counted_as, source: Some(source), ..peer.clone() }
 }

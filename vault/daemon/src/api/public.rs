@@ -66,8 +66,8 @@ pub(super) struct PublicClient {
 #[derive(Clone, Copy)]
 pub(super) enum Transport {
     Tls,
-    /// TLS with a client certificate that gives no permissions. Its requests cannot have passed through
-    /// a proxy that reads them, so `X-Forwarded-For` is the client's own.
+    /// TLS with a client certificate that gives no permissions. Its requests cannot have passed
+    /// through a proxy that reads them, so `X-Forwarded-For` is the client's own.
     TlsWithCertificate,
     Plain,
 }

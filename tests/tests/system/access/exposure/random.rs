@@ -1,6 +1,6 @@
-//! Changes secrets, permissions and placements at random. After each step, every caller and worker takes
-//! whatever it can get. The oracle is only the set of values that each one received, so a report
-//! must list exactly the stored versions that have those values.
+//! Changes secrets, permissions and placements at random. After each step, every caller and worker
+//! takes whatever it can get. The oracle is only the set of values that each one received, so a
+//! report must list exactly the stored versions that have those values.
 //!
 //! Docker's API only writes here, because it returns no values. Consul's has no secrets.
 

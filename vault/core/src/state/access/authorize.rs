@@ -151,7 +151,8 @@ impl State {
         }
     }
 
-    /// Returns a caller's permissions. The cluster's own commands have no actor and are always allowed.
+    /// Returns a caller's permissions. The cluster's own commands have no actor and are always
+    /// allowed.
     pub fn permissions(&self, actor: Option<&Actor>, now: Timestamp) -> Permissions {
         let Some(actor) = actor.filter(|actor| !self.is_root(actor.caller)) else {
             return Permissions::root();
@@ -230,8 +231,8 @@ impl State {
         self.policy.sponsors_of(permissions, &self.required_permissions(action, self.clock))
     }
 
-    /// Authorizes a log entry when it is applied. Returns the caller's permissions, which are then used
-    /// to redact the outcome.
+    /// Authorizes a log entry when it is applied. Returns the caller's permissions, which are then
+    /// used to redact the outcome.
     pub(in crate::state) fn authorize_entry(
         &self,
         permissions: Permissions,

@@ -1,5 +1,5 @@
-//! Computes which identities gain or lose which permissions between the current policy and a proposed one.
-//! The result is only displayed and is never used for authorization.
+//! Computes which identities gain or lose which permissions between the current policy and a
+//! proposed one. The result is only displayed and is never used for authorization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,8 @@ use crate::state::State;
 use crate::state::table::Table;
 use crate::time::Timestamp;
 
-/// The maximum number of gained or lost permissions listed in a response. Users are unlikely to read a
-/// longer list.
+/// The maximum number of gained or lost permissions listed in a response. Users are unlikely to
+/// read a longer list.
 const EFFECTS_MAX: usize = 200;
 /// The maximum number of binding pairs compared per response. It keeps the work well under a
 /// second.
@@ -30,9 +30,9 @@ pub struct PermissionChange {
     pub verbs: Vec<Verb>,
     /// Narrower patterns that the change does not affect.
     pub except: Vec<Names>,
-    /// The time at which the change takes effect, if another binding grants the same permissions until
-    /// then. If that other binding has a broader pattern, the user viewing the result may not be
-    /// allowed to see it, so its expiry is replaced with `FOREVER`.
+    /// The time at which the change takes effect, if another binding grants the same permissions
+    /// until then. If that other binding has a broader pattern, the user viewing the result may not
+    /// be allowed to see it, so its expiry is replaced with `FOREVER`.
     pub from: Option<Timestamp>,
     pub until: Timestamp,
 }
@@ -52,8 +52,8 @@ pub struct Effect {
     pub change: PermissionChange,
     /// The affected identities and built-in groups.
     pub identities: Sample,
-    /// The affected objects. `None` if this kind of permission does not apply to named objects, or if
-    /// the user who views the result may not see all of them.
+    /// The affected objects. `None` if this kind of permission does not apply to named objects, or
+    /// if the user who views the result may not see all of them.
     pub objects: Option<Sample>,
 }
 

@@ -21,9 +21,10 @@ use crate::time::Timestamp;
 const TO_WRITE_TEMPLATE: &str = "change this template: a template can read everything that its services can, so this needs 'read' on each of those services and 'use' on all of their secrets and configs";
 
 impl State {
-    /// Returns the permissions that an action requires, starting with the permission on the object that it
-    /// changes. No permission is required on a missing object, because the action fails anyway.
-    /// Root-equivalent actions also require `write` on the cluster; see `describe_root_only_action`.
+    /// Returns the permissions that an action requires, starting with the permission on the object
+    /// that it changes. No permission is required on a missing object, because the action fails
+    /// anyway. Root-equivalent actions also require `write` on the cluster; see
+    /// `describe_root_only_action`.
     pub fn required_permissions(&self, action: &Action, now: Timestamp) -> Vec<RequiredPermission> {
         match action {
             Action::Secret(action) => self.permissions_for_secret_action(action),
@@ -156,10 +157,10 @@ impl State {
         Some(RequiredPermission { id: Some(id), ..RequiredPermission::new(verb, class, name) })
     }
 
-    /// Returns the permissions required to change the values of these objects. Changing a template needs
-    /// extra permissions: a template can read a task's environment and secrets, and can leak them by
-    /// failing conditionally. It therefore requires the same permissions as changing the command of
-    /// every service that uses the template.
+    /// Returns the permissions required to change the values of these objects. Changing a template
+    /// needs extra permissions: a template can read a task's environment and secrets, and can leak
+    /// them by failing conditionally. It therefore requires the same permissions as changing the
+    /// command of every service that uses the template.
     pub(in crate::state) fn needs_to_switch(
         &self,
         class: Class,
@@ -191,9 +192,9 @@ impl State {
         needs
     }
 
-    /// Returns the permissions required to change a service. A caller who controls what a service runs
-    /// can read the secrets and configs granted to it. `use` is required even on those that the
-    /// change removes, because running tasks still hold them and a rollback restores them.
+    /// Returns the permissions required to change a service. A caller who controls what a service
+    /// runs can read the secrets and configs granted to it. `use` is required even on those that
+    /// the change removes, because running tasks still hold them and a rollback restores them.
     fn permissions_to_change_service<'a>(
         &'a self,
         id: ServiceId,
@@ -240,8 +241,8 @@ impl RequiredPermission {
     }
 }
 
-/// Returns the most powerful permission, `write` on the cluster. The cluster's internal actions also map
-/// to this right, although users never request them.
+/// Returns the most powerful permission, `write` on the cluster. The cluster's internal actions
+/// also map to this right, although users never request them.
 fn on_cluster() -> Vec<RequiredPermission> {
     vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster)]
 }
@@ -254,8 +255,8 @@ fn on_service(verb: Verb, service: &Service) -> RequiredPermission {
     }
 }
 
-/// Returns the permission required on each granted secret or config. It is safe to use the name stored
-/// in the grant, because a grant is rejected if that name differs from the object's.
+/// Returns the permission required on each granted secret or config. It is safe to use the name
+/// stored in the grant, because a grant is rejected if that name differs from the object's.
 fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredPermission> {
     grants.iter().map(move |grant| RequiredPermission::new(verb, grant.class, grant.name.shared()))
 }
@@ -269,9 +270,9 @@ pub(in crate::state) fn on_certificates(
         .flat_map(|grant| RequiredPermission::to_certify(&grant.profile, Some(spec.name.as_str())))
 }
 
-/// Returns the permissions required to attach a service to networks. A container on a network can claim
-/// any hostname there and receive passwords meant for that host, so network names are authorized
-/// like service names. Keeping an existing attachment requires no permission.
+/// Returns the permissions required to attach a service to networks. A container on a network can
+/// claim any hostname there and receive passwords meant for that host, so network names are
+/// authorized like service names. Keeping an existing attachment requires no permission.
 fn on_networks(
     existing: &[Attachment],
     task: &TaskSpec,

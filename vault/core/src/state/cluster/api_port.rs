@@ -20,9 +20,10 @@ impl State {
         secrets.into_iter().flatten()
     }
 
-    /// Returns the extra permission that is required to change one of the API port's secrets. A caller
-    /// who replaces the pair decides which CA clients are told to trust, or can lock them all out.
-    /// The same goes for an OIDC provider's client secret, without which no one can log in.
+    /// Returns the extra permission that is required to change one of the API port's secrets. A
+    /// caller who replaces the pair decides which CA clients are told to trust, or can lock them
+    /// all out. The same goes for an OIDC provider's client secret, without which no one can log
+    /// in.
     pub(in crate::state) fn need_for_api_secret(&self, id: ObjectId) -> Option<RequiredPermission> {
         let purpose = if self.api_secrets().any(|api_secret| api_secret == id) {
             "change the API port's certificate or key: that needs root or an admin over '*'"

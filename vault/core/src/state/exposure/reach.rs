@@ -94,7 +94,8 @@ impl State {
 }
 
 impl Reach {
-    /// Adds the permissions of an identity, token or node, and returns the parties that it leads to.
+    /// Adds the permissions of an identity, token or node, and returns the parties that it leads
+    /// to.
     fn follow(&mut self, state: &State, party: &Party, route: &Route) -> Vec<(Party, Route)> {
         let mut next = Vec::new();
         if party.workload().is_some() {

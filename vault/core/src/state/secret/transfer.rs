@@ -41,8 +41,8 @@ impl Permissions {
 }
 
 impl State {
-    /// Returns the permissions required for a move or copy. The caller may be able to read and grant the
-    /// target, and therefore needs both of those permissions on the source.
+    /// Returns the permissions required for a move or copy. The caller may be able to read and
+    /// grant the target, and therefore needs both of those permissions on the source.
     pub(in crate::state) fn needs_to_transfer(
         &self,
         transfer: Transfer,

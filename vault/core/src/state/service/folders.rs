@@ -31,7 +31,8 @@ pub struct FolderNotices {
     pub volumes: Vec<ServiceId>,
 }
 
-/// Returns the permissions required to follow a spec's folders. Following lasts, so the permission must too.
+/// Returns the permissions required to follow a spec's folders. Following lasts, so the permission
+/// must too.
 pub(in crate::state) fn on_folders(spec: &ServiceSpec) -> impl Iterator<Item = RequiredPermission> {
     spec.task.environment.folders.iter().map(|folder| RequiredPermission {
         until: FOREVER,
@@ -397,7 +398,8 @@ impl State {
         self.put_service(stamp, EventAction::Update, changed);
     }
 
-    /// Returns whether these events are only rotations that leave a subscriber's grants as they are.
+    /// Returns whether these events are only rotations that leave a subscriber's grants as they
+    /// are.
     fn keeps_grants(&self, subscriber: &Service, events: &[&Event]) -> bool {
         let is_plain_rotation = |event: &&Event| {
             let secret = self.secrets().get(event.id);

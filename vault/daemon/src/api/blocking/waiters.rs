@@ -1,5 +1,5 @@
-//! Wakes blocking queries. While any are waiting, one task follows the log and the callers' permissions,
-//! so that a query runs only when something that concerns it has changed.
+//! Wakes blocking queries. While any are waiting, one task follows the log and the callers'
+//! permissions, so that a query runs only when something that concerns it has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

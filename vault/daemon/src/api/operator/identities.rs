@@ -142,9 +142,9 @@ fn format_login(state: &State, login: &Login) -> String {
     }
 }
 
-/// Describes an identity or group, limited to what the caller may see. A caller whose permissions cover
-/// only some names, such as a team lead, sees only the bindings within those names and the identities
-/// that have them.
+/// Describes an identity or group, limited to what the caller may see. A caller whose permissions
+/// cover only some names, such as a team lead, sees only the bindings within those names and the
+/// identities that have them.
 pub(super) fn encode_identity(
     state: &State,
     permissions: &Permissions,

@@ -36,8 +36,8 @@ pub(super) async fn plan(
     Ok(convert::response_for_named_object(plan, source.id, source.name.as_str()))
 }
 
-/// Lists who has more permissions on `to` than on `from`. A caller who may not see who has access to
-/// `to` only receives counts.
+/// Lists who has more permissions on `to` than on `from`. A caller who may not see who has access
+/// to `to` only receives counts.
 fn list_gained_permissions(
     state: &State,
     permissions: &Permissions,

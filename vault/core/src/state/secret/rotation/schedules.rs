@@ -253,8 +253,8 @@ impl State {
         }
     }
 
-    /// Returns the permissions needed to perform a round manually: write and destroy versions, and run
-    /// the schedule's job.
+    /// Returns the permissions needed to perform a round manually: write and destroy versions, and
+    /// run the schedule's job.
     fn required_permissions_for_round(
         &self,
         secret: &Secret,

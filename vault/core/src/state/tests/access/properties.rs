@@ -195,8 +195,8 @@ impl World {
     }
 }
 
-/// Checks that Ann and Ben gain no permissions by colluding, even if they log in with every invitation
-/// that they create.
+/// Checks that Ann and Ben gain no permissions by colluding, even if they log in with every
+/// invitation that they create.
 fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), String> {
     let history = prop::collection::vec((any::<prop::sample::Index>(), attempts), 1..12);
     check(bug, (world(), history), |(mut world, history)| {
@@ -274,8 +274,8 @@ fn check_use_required(bug: Option<Bug>) -> Result<(), String> {
     })
 }
 
-/// Checks that a command that the API authorized is rejected if the permission is revoked before it is
-/// applied.
+/// Checks that a command that the API authorized is rejected if the permission is revoked before it
+/// is applied.
 fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
     check(bug, (world(), select(&SECRETS[..])), |(mut world, name)| {
         let read = Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));

@@ -1,4 +1,5 @@
-//! Tests that an approval ends with its approver's permission, and that a case ends every credential.
+//! Tests that an approval ends with its approver's permission, and that a case ends every
+//! credential.
 
 use super::exposure::{adopt, open_case, person};
 use super::logins::is_logged_in;

@@ -1,4 +1,5 @@
-//! Tests that a team cannot exhaust shared resources, or keep acting on a permission that it has lost.
+//! Tests that a team cannot exhaust shared resources, or keep acting on a permission that it has
+//! lost.
 
 use super::*;
 use crate::health::capacity::full_limits;

@@ -26,7 +26,8 @@ use crate::api::operator::status::manager_status;
 
 /// How often to look for changes and for unresponsive managers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
-/// How often to summarize an unchanged cluster, because warnings and permissions depend on the time.
+/// How often to summarize an unchanged cluster, because warnings and permissions depend on the
+/// time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How often to look for certificates that were issued by hand, which visits every certificate.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(10);
