@@ -295,9 +295,11 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Add(args) => (args.group, args.members, Vec::new()),
         GroupCommand::Rm(args) => (args.group, Vec::new(), args.members),
     };
+
     let client = Client::connect(host).await?;
     client.update_group(&group, &add, &remove).await?;
     out::line(&group)?;
+
     // Warn if the group has no bindings. A mistyped group name silently creates a new group, and
     // this helps the user notice.
     let is_unbound = |identity: &client::Identity| {

@@ -288,6 +288,7 @@ pub(crate) async fn leave(
     let request = LeaveRequest { force, unless_in_use: !yes };
     let mut response =
         client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::LEAVE, request).await?;
+
     if !response.holders.is_empty() {
         out::error_line("Leaving removes the files of this node's volumes, which are in use by:");
         for holder in &response.holders {
@@ -299,6 +300,7 @@ pub(crate) async fn leave(
         let request = LeaveRequest { force, unless_in_use: false };
         response = client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::LEAVE, request).await?;
     }
+
     if response.is_still_listed {
         out::error_line(
             "No other manager was notified. If the cluster has any, run 'coffer node demote' and \

@@ -312,12 +312,14 @@ fn decrypt_value(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(Assigne
         );
     });
     let decrypted = opened.ok()??;
+
     // This buffer, and the transport's, are wiped when they are freed.
     let data = decrypted.content.expose().to_vec();
     let created_at = nanos_to_period(decrypted.created_at.nanos());
     let bytes = data.len();
     let driver = || swarmkit::Driver { name: template::DRIVER.to_owned(), ..Default::default() };
     let templating = decrypted.is_template.then(driver);
+
     let value = AssignedValue {
         id: wire_id(key),
         meta: Some(swarmkit::Meta { created_at: Some(created_at) }),
