@@ -82,8 +82,10 @@ pub(super) async fn roll_back(
     let may_ask = to.is_empty() && std::io::stdin().is_terminal();
     let steps = match client.rollback_secrets(class, references, to, force).await {
         // The managers ask for `--to` whenever a retry could go back two steps.
-        Err(CallError::Refused { reason: Some(ErrorReason::VersionNeeded), .. }) if may_ask => {
-            let to = confirm_targets(host, &client, class, references).await?;
+        Err(error @ CallError::Refused { reason: Some(ErrorReason::VersionNeeded), .. })
+            if may_ask =>
+        {
+            let to = confirm_targets(host, &client, class, references).await?.ok_or(error)?;
             client.rollback_secrets(class, references, to, force).await?
         }
         result => result?,
@@ -104,30 +106,30 @@ pub(super) async fn roll_back(
     Ok(wait::until(&client, class, &versions, goal, timeout).await?)
 }
 
-/// Names the version that each object would go back to, and asks whether to go on.
+/// Names the version that each object would go back to, and asks whether to go on. Returns `None`
+/// if one has no such version.
 async fn confirm_targets(
     host: &Host,
     client: &Client,
     class: Class,
     references: &[String],
-) -> Result<Vec<u32>, Failure> {
+) -> Result<Option<Vec<u32>>, Failure> {
     let mut targets = Vec::new();
     let mut steps = Vec::new();
     for name in references {
         let secret = client.inspect_secret(class, name).await?;
         if secret.rollback_target == 0 {
-            return Err(Failure::new(format_args!(
-                "{class} {name} has no earlier version to go back to"
-            )));
+            return Ok(None);
         }
         targets.push(secret.rollback_target);
         steps.push(format!("{name} from v{} to v{}", secret.current, secret.rollback_target));
     }
+
     confirm::ask(
         host,
         &format!("The last change was already a rollback.\nRoll back {}?", steps.join(", and ")),
     )?;
-    Ok(targets)
+    Ok(Some(targets))
 }
 
 /// Flags that skip the safety checks when destroying a version.
