@@ -188,7 +188,7 @@ pub(super) fn verify(
     should_continue: &dyn Fn() -> bool,
 ) -> Result<(u64, u64), String> {
     let mut first = 0;
-    let mut last: u64 = 0_u64;
+    let mut last = 0_u64;
     // The oldest line cannot be checked, because its predecessor has been deleted.
     let mut previous: Option<String> = None;
 
