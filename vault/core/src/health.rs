@@ -382,7 +382,13 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         let left_secs = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
         warnings.push(warning(
             left_secs == 0,
-            format!("the certificate of manager {name} {}", describe_expiry(left_secs)),
+            match left_secs {
+                0 => format!("the certificate of manager {name} has expired"),
+                _ => format!(
+                    "the certificate of manager {name} expires in {}",
+                    format_approximate_duration(left_secs)
+                ),
+            },
             format!("check the cofferd log on {name}"),
             Topic::for_manager("certificate-expiry", name),
         ));
@@ -397,17 +403,16 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         };
         warnings.push(warning(
             left_secs == 0,
-            format!("the root certificate {}", describe_expiry(left_secs)),
+            match left_secs {
+                0 => "the root certificate has expired".to_owned(),
+                _ => format!(
+                    "the root certificate expires in {}",
+                    format_approximate_duration(left_secs)
+                ),
+            },
             hint,
             Topic::for_cluster("root-expiry"),
         ));
-    }
-}
-
-fn describe_expiry(left_secs: u64) -> String {
-    match left_secs {
-        0 => "has expired".to_owned(),
-        _ => format!("expires in {}", format_approximate_duration(left_secs)),
     }
 }
 

@@ -1,9 +1,8 @@
 //! Warnings about workload certificates and their CA.
 
-use super::{
-    CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, describe_expiry, truncated_list, warning,
-};
+use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, truncated_list, warning};
 use crate::state::CertificateProblems;
+use crate::time::format_approximate_duration;
 
 /// Returns a worker's warning about the services and volumes whose certificates have expired on it.
 pub fn local_expiry_warning(holders: &[String]) -> Option<Warning> {
@@ -64,9 +63,13 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
     }
 
     if let Some(left_secs) = problems.ca_left_secs {
+        let status = match left_secs {
+            0 => "has expired".to_owned(),
+            _ => format!("expires in {}", format_approximate_duration(left_secs)),
+        };
         warnings.push(warning(
             false,
-            format!("the signing CA for workloads {}", describe_expiry(left_secs)),
+            format!("the signing CA for workloads {status}"),
             "install a new one with coffer cert ca import, or run: coffer cert ca rotate --root",
             Topic::for_cluster("workload-ca-expiry"),
         ));
