@@ -293,7 +293,11 @@ impl Progress {
         // The node does not record the reloads of a container that has not opted in.
         let is_recorded =
             seen.kind == HolderKind::Unit || seen.settings.on_rotation != OnRotation::Nothing;
-        let is_known = is_new_run || is_recorded && seen.condition.is_alive();
+        // systemd calls a unit active before it has loaded its credentials. If it then exits at
+        // once, this survey is the only one that shows which versions it ran with.
+        let has_unit_just_exited = seen.kind == HolderKind::Unit && self.seen.condition.is_alive();
+        let is_known =
+            is_new_run || has_unit_just_exited || is_recorded && seen.condition.is_alive();
 
         let mut has_new_values = false;
         for (volume, mount) in &mut seen.mounts {

@@ -168,6 +168,21 @@ fn container_of_a_swarm_is_never_started() {
     assert_eq!(node.verbs, []);
 }
 
+/// systemd calls a simple unit active before it has loaded its credentials.
+#[test]
+fn unit_that_loads_and_fails_between_surveys_runs_once() {
+    let mut node = Node::restarted(HolderKind::Unit, Settings::default());
+    node.begin_new_run();
+    node.seen.mounts.get_mut("shop").unwrap().held.clear();
+    node.observe(Condition::Up, 1);
+
+    node.get_new_version();
+    let reported = node.observe(Condition::Crashed, 5);
+
+    assert_eq!(node.verbs, []);
+    assert!(reason(reported).starts_with("after its restart, it exited"));
+}
+
 #[test]
 fn resetting_a_failed_unit_ends_its_failure() {
     let mut node = Node::restarted(HolderKind::Unit, Settings::default());
