@@ -16,8 +16,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::access::{Approver, Policy};
-use crate::access::{Author, RefusalKind};
+use crate::access::{Approver, Author, Permissions, Policy, RefusalKind};
 use crate::acme::Acme;
 use crate::audit::ClusterAction;
 use crate::catalog::registration::Registrations;
@@ -27,8 +26,7 @@ use crate::cluster::pending_actions::PendingActions;
 use crate::cluster::restore::Restore;
 use crate::cluster::settings::SettingsChange;
 use crate::environment::Folder;
-use crate::exposure::ClusterKey;
-use crate::exposure::{CaseAction, Exposure};
+use crate::exposure::{CaseAction, ClusterKey, Exposure};
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::keys::seal::{Epoch, KeyDigest};
 use crate::kv::{Mount, MountName};
@@ -43,10 +41,10 @@ use crate::service::Service;
 use crate::service::task::{Task, TaskState, TaskStatus};
 use crate::state::command::outcome_cache::OutcomeCache;
 use crate::state::command::{
-    Applied, Command, CreateCluster, NewTask, ObjectKind, Outcome, RaiseLevel, Refusal, TaskChange,
-    TaskReport, UseEpoch,
+    Action, Applied, Command, CreateCluster, NewTask, ObjectKind, Outcome, RaiseLevel, Refusal,
+    TaskChange, TaskReport, UseEpoch,
 };
-use crate::state::event::{Change, Event, EventAction};
+use crate::state::event::{Event, EventAction};
 use crate::state::table::Table;
 use crate::time::Timestamp;
 use crate::workload::Workload;
@@ -211,6 +209,8 @@ struct Stamp {
     caller: Option<Author>,
     /// Whether the caller approves the folders of a service or volume.
     approves_folders: bool,
+    /// Whether root issued the command, as opposed to another caller or the cluster itself.
+    is_by_root: bool,
     events: Vec<Event>,
     /// An identity and a description for the audit log. If set, even a command without a caller is
     /// audited.
@@ -220,37 +220,46 @@ struct Stamp {
 }
 
 impl Stamp {
+    /// Returns the metadata of an object that this entry creates.
     fn meta(&self) -> Meta {
         Meta { version_index: self.index, created_at: self.at, updated_at: self.at }
     }
 
+    /// Returns the metadata of an object that this entry changes.
+    fn updated(&self, before: Meta) -> Meta {
+        Meta { created_at: before.created_at, ..self.meta() }
+    }
+
+    /// Describes the entry in the audit log, without naming an identity.
+    fn audit(&mut self, detail: String) {
+        self.audited = Some((String::new(), detail));
+    }
+
+    /// Adds an event and returns it, so that the caller can list the attributes that changed.
     fn record_event(
         &mut self,
         kind: ObjectKind,
         action: EventAction,
         id: ObjectId,
         name: impl Into<Arc<str>>,
-    ) {
-        self.record_event_with_changes(kind, action, id, name, None);
-    }
-
-    fn record_node_event(&mut self, action: EventAction, node: &Node) {
-        self.record_event(ObjectKind::Node, action, node.id.object(), node.hostname.as_str());
-    }
-
-    /// Like `record_event`, but also records which attributes changed.
-    fn record_event_with_changes(
-        &mut self,
-        kind: ObjectKind,
-        action: EventAction,
-        id: ObjectId,
-        name: impl Into<Arc<str>>,
-        changes: Option<Arc<[Change]>>,
-    ) {
-        let index = self.index;
-        let at = self.at;
+    ) -> &mut Event {
+        let Self { index, at, is_by_root, .. } = *self;
         let name = name.into();
-        self.events.push(Event { index, at, kind, action, id, name, changes, is_by_root: false });
+        self.events.push_mut(Event { index, at, kind, action, id, name, changes: None, is_by_root })
+    }
+
+    fn record_cluster_event(&mut self, action: EventAction, cluster: &Cluster) {
+        self.record_event(ObjectKind::Cluster, action, cluster.id.object(), "default");
+    }
+
+    /// Advances the cluster's version index, and records an event.
+    fn mark_updated(&mut self, cluster: &mut Cluster) {
+        cluster.meta = self.updated(cluster.meta);
+        self.record_cluster_event(EventAction::Update, cluster);
+    }
+
+    fn record_node_event(&mut self, action: EventAction, node: &Node) -> &mut Event {
+        self.record_event(ObjectKind::Node, action, node.id.object(), node.hostname.as_str())
     }
 }
 
@@ -267,94 +276,107 @@ impl State {
             std::hint::black_box(Box::leak(Box::new([index; 32])));
         }
 
-        let is_current_era = command.era == self.time.era;
-        if is_current_era {
+        // A command that was proposed before the time was set back must not move it forward again.
+        if command.era == self.time.era {
             self.advance_time(command.at);
             self.end_restore_gap();
         }
 
         let permissions = self.permissions(command.actor.as_ref(), self.clock);
+        let has_actor = command.actor.is_some();
         let mut attribution =
-            command.actor.as_ref().and_then(|_| self.attribute(&permissions, &command.action));
+            if has_actor { self.attribute(&permissions, &command.action) } else { None };
 
-        let cached = command.request.and_then(|id| self.requests.outcome(id));
+        // A retry gets the outcome of the first attempt, and changes nothing.
+        let request = command.request;
+        let cached = request.and_then(|id| self.requests.outcome(id));
         #[cfg(any(test, feature = "planted"))]
         let cached = cached.filter(|_| !planted::on(Bug::RetryAppliedTwice));
         if let Some(outcome) = cached {
-            return Applied {
-                outcome: outcome.clone(),
-                events: Vec::new(),
-                attribution,
-                audit_kind: None,
-            };
+            let outcome = outcome.clone();
+            return Applied { outcome, events: Vec::new(), attribution, audit_kind: None };
         }
 
-        let sponsors = self.sponsors_for(&permissions, &command.action);
-        let caller = command.actor.as_ref().and_then(|actor| permissions.author(actor, sponsors));
-        let adopted = if let command::Action::Case(CaseAction::Adopt(case, key)) = &command.action {
+        let mut stamp = self.stamp_for(&command, &permissions);
+        let outcome =
+            self.execute(&mut stamp, permissions, command).unwrap_or_else(Outcome::Refused);
+        if self.nodes.take_catalog_change() {
+            self.catalog_index = index;
+        }
+
+        // The manager proposes such a request again, so its refusal must not be cached.
+        let will_retry = matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
+        if !will_retry && let Some(id) = request {
+            self.requests.insert(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
+        }
+
+        if let Some((identity, detail)) = stamp.audited {
+            let attribution = attribution.get_or_insert_default();
+            attribution.detail = detail;
+            if !has_actor {
+                attribution.identity = identity;
+            }
+        }
+        Applied { outcome, events: stamp.events, attribution, audit_kind: stamp.audit_kind }
+    }
+
+    /// Describes the current entry and its caller, as they are before the command takes effect.
+    fn stamp_for(&self, command: &Command, permissions: &Permissions) -> Stamp {
+        let sponsors = self.sponsors_for(permissions, &command.action);
+        // Whoever adopts a service approves its folders as if creating it.
+        let recreation = if let Action::Case(CaseAction::Adopt(case, key)) = &command.action {
             self.recreation(*case, key)
         } else {
             None
         };
-        let authored = adopted.as_ref().unwrap_or(&command.action);
-        let mut stamp = Stamp {
-            index,
+        let authored = recreation.as_ref().unwrap_or(&command.action);
+
+        Stamp {
+            index: self.index,
             at: self.clock,
             author: permissions.approver(),
-            caller,
-            approves_folders: self.approves_folders(&permissions, authored),
+            caller: command.actor.as_ref().and_then(|actor| permissions.author(actor, sponsors)),
+            approves_folders: self.approves_folders(permissions, authored),
+            is_by_root: command.actor.is_some() && permissions.is_root(),
             events: Vec::new(),
             audited: None,
             audit_kind: None,
-        };
+        }
+    }
 
-        let canaries = secret::canaries::canaries_started(&command.action);
+    /// Authorizes and applies a command's action, and then updates whatever depends on it.
+    fn execute(
+        &mut self,
+        stamp: &mut Stamp,
+        permissions: Permissions,
+        command: Command,
+    ) -> Result<Outcome, Refusal> {
         #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
 
-        let is_by_root = command.actor.is_some() && permissions.is_root();
-        let authorized = self.authorize_entry(permissions, &command.action);
-        let result = authorized.and_then(|permissions| {
-            if !is_current_era && command.action.carries_dates() {
-                let text =
-                    "the cluster's time was just set back, so nothing was changed: try again";
-                return Err(RefusalKind::Invalid.with_message(text).into());
-            }
-            self.apply_action(&mut stamp, command.action)
-                .map_err(|refusal| permissions.redact(refusal))
-        });
-
-        if self.nodes.take_catalog_change() {
-            self.catalog_index = index;
-        }
-        if result.is_ok() {
-            if let Some(author) = &stamp.author {
-                self.canary_authors.extend(canaries.into_iter().map(|id| (id, author.clone())));
-            }
-            self.follow_folders(&mut stamp);
-            self.sweep_links();
+        let Command { action, era, .. } = command;
+        let permissions = self.authorize_entry(permissions, &action)?;
+        if era != self.time.era && action.carries_dates() {
+            let text = "the cluster's time was just set back, so nothing was changed: try again";
+            return Err(invalid(text));
         }
 
-        let outcome = result.unwrap_or_else(Outcome::Refused);
-        let is_final = !matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
-        if let Some(id) = command.request.filter(|_| is_final) {
-            self.requests.insert(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
-        }
+        let canaries = secret::canaries::canaries_started(&action);
+        let outcome =
+            self.apply_action(stamp, action).map_err(|refusal| permissions.redact(refusal))?;
 
-        for event in &mut stamp.events {
-            event.is_by_root = is_by_root;
+        if let Some(author) = &stamp.author {
+            self.canary_authors.extend(canaries.into_iter().map(|id| (id, author.clone())));
         }
-        if let Some((identity, detail)) = stamp.audited {
-            let attribution = attribution.get_or_insert_default();
-            attribution.detail = detail;
-            if command.actor.is_none() {
-                attribution.identity = identity;
-            }
-        }
+        self.follow_folders(stamp);
+        self.sweep_links();
+        Ok(outcome)
+    }
 
-        Applied { outcome, events: stamp.events, attribution, audit_kind: stamp.audit_kind }
+    fn cluster_mut(&mut self) -> Result<&mut Cluster, Refusal> {
+        Ok(Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?))
     }
 
     fn create_cluster(
@@ -368,7 +390,7 @@ impl State {
 
         let CreateCluster { cluster, node } = create_args;
         let id = cluster.id.object();
-        stamp.record_event(ObjectKind::Cluster, EventAction::Create, id, "default");
+        stamp.record_cluster_event(EventAction::Create, &cluster);
         stamp.record_node_event(EventAction::Create, &node);
 
         for certificate in [&cluster.root_certificate, &node.certificate] {
@@ -384,15 +406,9 @@ impl State {
 
     fn configure(&mut self, stamp: &mut Stamp, change: SettingsChange) -> Result<Outcome, Refusal> {
         self.require_api_secrets(change.api.certificate.unwrap_or_default())?;
-        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
+        let cluster = self.cluster_mut()?;
         cluster.configure(change);
-        (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
-        stamp.record_event(
-            ObjectKind::Cluster,
-            EventAction::Update,
-            cluster.id.object(),
-            "default",
-        );
+        stamp.mark_updated(cluster);
         // Wake the scheduler, because the new settings may require it to prune task history.
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
@@ -418,30 +434,30 @@ impl State {
 
     /// Switches to the data key of a newer epoch. A request for the current epoch or an older one
     /// is ignored, because it may refer to a different key that has the same epoch number.
-    fn use_epoch(&mut self, next: UseEpoch) {
+    fn use_epoch(&mut self, next: UseEpoch) -> Outcome {
         let UseEpoch { epoch, digest, fulfils } = next;
         if epoch > self.epoch {
-            (self.epoch, self.key_digest) = (epoch, digest);
+            self.epoch = epoch;
+            self.key_digest = digest;
             self.requested_epoch = self.requested_epoch.max(epoch);
             self.pending_actions.key_changed(&fulfils);
             self.track_replacement(ClusterKey::DataKey);
         }
+        Outcome::Done
     }
 
     /// Raises the feature level. A level at or below the current one is ignored.
-    fn raise_level(&mut self, stamp: &mut Stamp, raise: RaiseLevel) {
-        let RaiseLevel { level, version: level_version } = raise;
-        let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.level < level) else {
-            return;
-        };
-        let mut meta = cluster.meta;
-        (meta.version_index, meta.updated_at) = (stamp.index, stamp.at);
-        let id = cluster.id.object();
-        let raised = Cluster { meta, level, level_version, ..Cluster::clone(cluster) };
-        self.cluster = Some(Arc::new(raised));
-        // Wake the watchers, because the new level may enable more features on nodes.
-        self.workload_index = stamp.index;
-        stamp.record_event(ObjectKind::Cluster, EventAction::Update, id, "default");
+    fn raise_level(&mut self, stamp: &mut Stamp, raise: RaiseLevel) -> Result<Outcome, Refusal> {
+        let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
+        if cluster.level < raise.level {
+            let cluster = Arc::make_mut(cluster);
+            cluster.level = raise.level;
+            cluster.level_version = raise.version;
+            stamp.mark_updated(cluster);
+            // Wake the watchers, because the new level may enable more features on nodes.
+            self.workload_index = stamp.index;
+        }
+        Ok(Outcome::Done)
     }
 
     fn change_tasks(&mut self, stamp: &mut Stamp, changes: Vec<TaskChange>) -> Outcome {
@@ -456,51 +472,48 @@ impl State {
     fn change_task(&mut self, stamp: &mut Stamp, change: TaskChange) {
         let changed = match change {
             TaskChange::Create(new) => self.new_task(stamp, new),
-            TaskChange::Desire(id, desired) => {
-                let task = self.tasks.get(id).filter(|task| task.desired < desired);
-                task.map(|task| {
-                    let stopping_since = task.stopping_since.or(Some(stamp.at));
-                    let is_draining = self.must_drain(task, desired);
-                    Task { desired, stopping_since, is_draining, ..Task::clone(task) }
-                })
-            }
+            TaskChange::Desire(id, desired) => match self.tasks.get(id) {
+                // Like the actual state, the desired state only moves forward.
+                Some(task) if task.desired < desired => Some(Task {
+                    desired,
+                    stopping_since: task.stopping_since.or(Some(stamp.at)),
+                    is_draining: self.must_drain(task, desired),
+                    ..Task::clone(task)
+                }),
+                Some(_) | None => None,
+            },
             TaskChange::EndDrain(id) => {
                 self.tasks.get(id).map(|task| Task { is_draining: false, ..Task::clone(task) })
             }
-            TaskChange::Orphan(id) => {
-                let task = self.tasks.get(id).filter(|task| !task.status.state.has_ended());
-                task.map(|task| {
-                    let error = "its node is gone".to_owned();
-                    let state = TaskState::Orphaned;
-                    let at = stamp.at;
-                    let exit_code = None;
-                    let status = TaskStatus { state, at, error, exit_code, ..task.status.clone() };
-                    Task { status, held: Vec::new(), opened: Vec::new(), ..Task::clone(task) }
-                })
-            }
-            TaskChange::Forget(id) => {
-                if self.tasks.get(id).is_some_and(|task| task.status.state.has_ended()) {
-                    self.tasks.remove(id);
-                    self.forget_holdings(id);
-                    self.workload_index = stamp.index;
-                }
-                return;
-            }
+            TaskChange::Orphan(id) => self.tasks.get(id).and_then(|task| orphaned(task, stamp.at)),
+            TaskChange::Forget(id) => return self.forget_task(id),
             TaskChange::UpdateTransition(service, since, transition) => {
                 return self.advance_update(stamp, service, since, transition);
             }
         };
+
         if let Some(task) = changed {
             self.put_task(stamp, task);
             self.workload_index = stamp.index;
         }
     }
 
+    /// Removes a task's record, provided that the task has ended.
+    fn forget_task(&mut self, id: TaskId) {
+        if self.tasks.get(id).is_some_and(|task| task.status.state.has_ended()) {
+            self.tasks.remove(id);
+            self.forget_holdings(id);
+            self.workload_index = self.index;
+        }
+    }
+
+    /// Builds the task that the scheduler asked for, or returns `None` if that decision is stale.
     fn new_task(&self, stamp: &Stamp, new: NewTask) -> Option<Task> {
         let NewTask { id, service: service_id, slot, node, attempt, beside } = new;
         let service = self.services.get(service_id.object())?;
         let spec = &service.spec;
 
+        // Replicas are numbered from 1, and the tasks of a global service all use slot 0.
         let is_valid_slot =
             if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
 
@@ -515,11 +528,8 @@ impl State {
             self.tasks.of_slot(service_id, slot).any(|task| fills_slot(task))
         };
 
-        if !is_valid_slot
-            || is_filled
-            || !self.nodes.contains(&node)
-            || self.tasks.get(id).is_some()
-        {
+        let is_duplicate = is_filled || self.tasks.get(id).is_some();
+        if is_duplicate || !is_valid_slot || !self.nodes.contains(&node) {
             return None;
         }
 
@@ -549,17 +559,19 @@ impl State {
     /// moves forward.
     fn report_task(&mut self, stamp: &mut Stamp, node: NodeId, report: TaskReport) {
         let TaskReport { task, status, held, seen } = report;
-        let existing = self.tasks.get(task).filter(|task| task.node == node);
-        let Some(before) = existing.filter(|task| task.status.state <= status.state) else {
+        let Some(before) = self.tasks.get(task) else { return };
+        if before.node != node || status.state < before.status.state {
             return;
-        };
+        }
 
         let mut after = Task::clone(before);
         // A task that has not started is sent the versions in `held`, so its node must not pick
         // them.
-        let held = held.filter(|_| status.state > TaskState::Assigned);
-        if let Some(held) = held.and_then(|held| self.only_granted(before, &held)) {
+        if status.state > TaskState::Assigned
+            && let Some(held) = held.and_then(|held| self.only_granted(before, &held))
+        {
             after.held = held;
+            // A node cannot have seen an entry that comes after this one.
             after.seen = before.seen.max(seen.min(stamp.index));
         }
 
@@ -568,8 +580,8 @@ impl State {
             after.started = Some(stamp.at);
         }
         if has_advanced || self.changes_volume_error(before, &status) {
-            let container = self.container_of(before, &status);
-            let container = container.or_else(|| before.status.container.clone());
+            let container =
+                self.container_of(before, &status).or_else(|| before.status.container.clone());
             after.status = TaskStatus { at: stamp.at, container, ..status };
             let end = after.status.error.floor_char_boundary(TASK_ERROR_BYTES_MAX);
             after.status.error.truncate(end);
@@ -583,6 +595,17 @@ impl State {
 
         self.put_task(stamp, after);
     }
+}
+
+/// Returns a task as it is once its node is given up, or `None` if it has already ended.
+fn orphaned(task: &Task, at: Timestamp) -> Option<Task> {
+    if task.status.state.has_ended() {
+        return None;
+    }
+    let error = "its node is gone".to_owned();
+    let container = task.status.container.clone();
+    let status = TaskStatus { state: TaskState::Orphaned, at, error, exit_code: None, container };
+    Some(Task { status, held: Vec::new(), opened: Vec::new(), ..task.clone() })
 }
 
 /// Returns a new task that has no slot or spec.
@@ -612,6 +635,10 @@ fn assigned_task(stamp: &Stamp, id: TaskId, service: ServiceId, node: NodeId) ->
         opened: Vec::new(),
         seen: stamp.index,
     }
+}
+
+fn invalid(text: impl Into<String>) -> Refusal {
+    RefusalKind::Invalid.with_message(text).into()
 }
 
 fn not_found(kind: impl Into<ObjectKind>, id: ObjectId) -> Refusal {

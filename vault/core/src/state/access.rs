@@ -8,7 +8,7 @@ pub(super) mod required_permissions;
 
 use std::sync::Arc;
 
-use super::{Stamp, State, no_version, not_found};
+use super::{Stamp, State, invalid, no_version, not_found};
 use crate::access::{AccessRefusal, Issuer, Policy, PolicyChange, RefusalKind, SessionChange};
 use crate::cluster::ApiRoot;
 use crate::exposure::ClusterKey;
@@ -98,7 +98,7 @@ impl State {
             "secret '{}' is the client secret of the issuer {}. First add the issuer again with another --client-secret-name, or remove it",
             secret.name, issuer.name
         );
-        Err(RefusalKind::Invalid.with_message(text).into())
+        Err(invalid(text))
     }
 
     /// Sets the root CA of the remote API. An existing root CA is kept unless `replaces` is set.
@@ -109,15 +109,13 @@ impl State {
         root: ApiRoot,
         replaces: bool,
     ) -> Result<Outcome, Refusal> {
-        self.refuse_old_keys([&root.key].into_iter())?;
-        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
-        if replaces {
-            Arc::make_mut(&mut self.policy).revoke_all_sessions();
-        }
+        self.refuse_old_keys([&root.key])?;
+        let cluster = self.cluster_mut()?;
         if replaces || cluster.api_root.is_none() {
             cluster.api_root = Some(root);
         }
         if replaces {
+            Arc::make_mut(&mut self.policy).revoke_all_sessions();
             self.track_replacement(ClusterKey::ApiRoot);
             self.track_everything();
         }

@@ -7,7 +7,7 @@ mod requests;
 use std::sync::Arc;
 
 use super::command::{Outcome, Refusal};
-use super::{Stamp, State};
+use super::{Stamp, State, invalid};
 use crate::access::{
     Author, Identity, Kind, Policy, PolicyChange, RefusalKind, RequiredPermission, Verb,
     add_authors,
@@ -88,9 +88,9 @@ impl State {
             AcmeAction::ResumeKey(id) => {
                 let key = self.require_acme_key(id)?;
                 if !key.is_authorized(&self.policy, stamp.at) {
-                    return Err(RefusalKind::Invalid.with_message(format!(
+                    return Err(invalid(format!(
                         "the creator of ACME key {id} may not use its profile. Restore that access first, or create a new key"
-)).into());
+                    )));
                 }
                 let mut resumed = ExternalKey { block: None, ..key.clone() };
                 add_authors(
@@ -165,9 +165,9 @@ impl State {
         let id = key.id;
         let profile = &key.spec.profile;
         if let Some(pattern) = key.spec.useless_pattern(&*self.workload.profile(profile)?) {
-            return Err(RefusalKind::Invalid.with_message(format!(
+            return Err(invalid(format!(
                 "profile {profile} allows no name that matches {pattern}. Choose another --profile, or pass --service if its patterns need one; see: coffer cert profile ls"
-            )).into());
+            )));
         }
         if !key.is_authorized(&self.policy, stamp.at) {
             return Err(RefusalKind::Denied.with_message(

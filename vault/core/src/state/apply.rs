@@ -7,10 +7,8 @@ use super::command::{
     ServiceAction,
 };
 use super::event::EventAction;
-use super::{Stamp, State};
+use super::{Stamp, State, invalid};
 use crate::access::RefusalKind;
-use crate::exposure::ClusterKey;
-use crate::node::Role;
 
 type ActionResult = Result<Outcome, Refusal>;
 
@@ -19,13 +17,17 @@ impl State {
         if self.cluster.is_none() && !matches!(action, Action::Cluster(ClusterAction::Create(_))) {
             return Err(Refusal::NoCluster);
         }
+
         match action {
             Action::Secret(action) => self.apply_secret_action(stamp, action),
             Action::Service(action) => self.apply_service_action(stamp, action),
             Action::Node(action) => {
                 let node = action.node();
                 let outcome = self.apply_node_action(stamp, action)?;
-                node.inspect(|id| self.track_role(*id));
+                // The action may have changed whether the node is a manager.
+                if let Some(id) = node {
+                    self.track_role(id);
+                }
                 Ok(outcome)
             }
             Action::Case(action) => self.apply_case_action(stamp, action),
@@ -35,7 +37,9 @@ impl State {
             Action::Acme(action) => self.apply_acme_action(stamp, action),
             Action::Audit(step) => self.apply_audit_change(step),
             Action::Access(step) => {
-                self.change_access(stamp, &step).inspect(|_| self.notify_access_request(&step))
+                let outcome = self.change_access(stamp, &step)?;
+                self.notify_access_request(&step);
+                Ok(outcome)
             }
         }
     }
@@ -69,6 +73,7 @@ impl State {
         }
     }
 
+    /// Applies all of the steps, or none of them.
     fn apply_batch(&mut self, stamp: &mut Stamp, Batch { expected, steps }: Batch) -> ActionResult {
         for (id, index) in expected {
             let secret = self.secrets.get(id)?;
@@ -79,12 +84,14 @@ impl State {
             }
         }
 
+        // Every step was authorized against the state from before the batch, so no step may depend
+        // on another.
         let mut seen = BTreeSet::new();
         if !steps.iter().flat_map(Action::objects).all(|id| seen.insert(id)) {
-            let text = "a change cannot name the same secret twice";
-            return Err(RefusalKind::Invalid.with_message(text).into());
+            return Err(invalid("a change cannot name the same secret twice"));
         }
 
+        // Work on a copy, which is dropped if a step fails. Clones of the state are cheap.
         let mut next = self.clone();
         for step in steps {
             if let Err(refusal) = next.apply_action(stamp, step) {
@@ -95,11 +102,11 @@ impl State {
         }
         *self = next;
 
-        let [added, changed, removed] =
-            [EventAction::Create, EventAction::Update, EventAction::Remove]
-                .map(|action| stamp.events.iter().filter(|event| event.action == action).count());
-        stamp.audited =
-            Some((String::new(), format!("added {added}, changed {changed}, removed {removed}")));
+        let count = |action| stamp.events.iter().filter(|event| event.action == action).count();
+        let added = count(EventAction::Create);
+        let changed = count(EventAction::Update);
+        let removed = count(EventAction::Remove);
+        stamp.audit(format!("added {added}, changed {changed}, removed {removed}"));
         Ok(Outcome::Done)
     }
 
@@ -149,10 +156,7 @@ impl State {
     fn apply_keys_action(&mut self, stamp: &mut Stamp, action: KeysAction) -> ActionResult {
         match action {
             KeysAction::WantEpochAfter(epoch) => Ok(self.request_epoch_after(epoch)),
-            KeysAction::UseEpoch(next) => {
-                self.use_epoch(next);
-                Ok(Outcome::Done)
-            }
+            KeysAction::UseEpoch(next) => Ok(self.use_epoch(next)),
             KeysAction::DropEpochsBefore(epoch) => Ok(self.drop_epochs_before(epoch)),
             KeysAction::Reseal(resealed) => {
                 self.reseal_all(resealed);
@@ -167,18 +171,9 @@ impl State {
     fn apply_cluster_action(&mut self, stamp: &mut Stamp, action: ClusterAction) -> ActionResult {
         match action {
             ClusterAction::Create(create_args) => self.create_cluster(stamp, *create_args),
-            ClusterAction::RaiseLevel(raise) => {
-                self.raise_level(stamp, raise);
-                Ok(Outcome::Done)
-            }
+            ClusterAction::RaiseLevel(raise) => self.raise_level(stamp, raise),
             ClusterAction::ForceNewCluster(id) => Ok(self.force_new_cluster(stamp, id)),
-            ClusterAction::RotateToken(role, sealed) => {
-                let key = match role {
-                    Role::Worker => ClusterKey::WorkerToken,
-                    Role::Manager => ClusterKey::ManagerToken,
-                };
-                self.rotate_token(stamp, role, sealed).inspect(|_| self.track_replacement(key))
-            }
+            ClusterAction::RotateToken(role, sealed) => self.rotate_token(stamp, role, sealed),
             ClusterAction::CreateToken(new) => self.create_token(stamp, new),
             ClusterAction::RevokeToken(id) => self.revoke_token(stamp, id),
             ClusterAction::Backup(step) => self.backup(stamp, step),

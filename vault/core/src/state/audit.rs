@@ -10,7 +10,7 @@ use crate::state::command::{Outcome, Refusal};
 impl State {
     pub(super) fn apply_audit_change(&mut self, step: AuditChange) -> Result<Outcome, Refusal> {
         if let AuditChange::SetKey(key) = &step {
-            self.refuse_old_keys([key].into_iter())?;
+            self.refuse_old_keys([key])?;
         }
         let heads = &mut Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?).audit;
         match step {

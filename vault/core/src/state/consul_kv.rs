@@ -131,7 +131,7 @@ impl State {
         let existing = self.configs().by_name(&name.folded());
         let form = Form::default();
         require_index(cas, existing.map_or(0, |config| config.meta.version_index))?;
-        self.refuse_old_keys([&sealed].into_iter())?;
+        self.refuse_old_keys([&sealed])?;
 
         let before = match existing {
             Some(before) if before.id == id && number >= before.next => before,

@@ -17,17 +17,11 @@ pub use report::{Duplicates, Entry, Report};
 pub use validity::ReportValidity;
 pub use variables::VARIABLES_PREFIX;
 
-use crate::access::RefusalKind;
 use crate::exposure::Exposure;
 use crate::state::State;
-use crate::state::command::Refusal;
 
 impl State {
     pub fn exposure(&self) -> &Exposure {
         &self.exposure
     }
-}
-
-fn invalid(text: impl Into<String>) -> Refusal {
-    RefusalKind::Invalid.with_message(text).into()
 }

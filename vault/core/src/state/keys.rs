@@ -10,7 +10,7 @@ use super::{Stamp, State};
 use crate::cluster::{Cluster, VersionedUnlockKey};
 use crate::exposure::ClusterKey;
 use crate::keys::seal::Sealed;
-use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::command::{Outcome, Refusal};
 use crate::state::event::EventAction;
 
 impl State {
@@ -21,7 +21,7 @@ impl State {
         stamp: &mut Stamp,
         key: Option<Sealed>,
     ) -> Result<Outcome, Refusal> {
-        self.refuse_old_keys(key.iter())?;
+        self.refuse_old_keys(&key)?;
         let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
         match key {
             Some(key) if cluster.unlock_key.is_none() => {
@@ -31,7 +31,7 @@ impl State {
                 let cluster = Arc::make_mut(cluster);
                 cluster.lock_version = next_version(cluster);
                 (cluster.unlock_key, cluster.pending_unlock_key) = (None, None);
-                mark_updated(cluster, stamp);
+                stamp.mark_updated(cluster);
                 self.pending_actions.key_after_lock = None;
             }
             Some(_) | None => {}
@@ -45,7 +45,7 @@ impl State {
         stamp: &mut Stamp,
         key: Sealed,
     ) -> Result<Outcome, Refusal> {
-        self.refuse_old_keys([&key].into_iter())?;
+        self.refuse_old_keys([&key])?;
         let cluster = self.cluster.as_mut().filter(|cluster| cluster.wants_autolock());
         set_pending(Arc::make_mut(cluster.ok_or(Refusal::OutOfSequence)?), stamp, key);
         Ok(Outcome::Done)
@@ -62,7 +62,7 @@ impl State {
         stamp: &mut Stamp,
         VersionedUnlockKey { version, key }: VersionedUnlockKey,
     ) -> Result<Outcome, Refusal> {
-        self.refuse_old_keys([&key].into_iter())?;
+        self.refuse_old_keys([&key])?;
         let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
         if cluster.pending_lock_version() != Some(version) {
             let is_active = cluster.active_lock_version() == Some(version);
@@ -71,6 +71,7 @@ impl State {
 
         let cluster = Arc::make_mut(cluster);
         if cluster.unlock_key.is_none() {
+            // The disks have had the data key in the clear until now, so it must be replaced.
             self.pending_actions.key_after_lock = Some(stamp.index);
         }
         cluster.unlock_key = Some(key);
@@ -79,12 +80,7 @@ impl State {
 
         // Do not bump the version index in `meta`. The Docker client has already exited by the time
         // its key is activated, so its next update would be rejected as out of sequence.
-        stamp.record_event(
-            ObjectKind::Cluster,
-            EventAction::Update,
-            cluster.id.object(),
-            "default",
-        );
+        stamp.record_cluster_event(EventAction::Update, cluster);
 
         self.track_replacement(ClusterKey::UnlockKey);
         Ok(Outcome::Done)
@@ -98,13 +94,7 @@ fn next_version(cluster: &Cluster) -> u32 {
 
 fn set_pending(cluster: &mut Cluster, stamp: &mut Stamp, key: Sealed) {
     cluster.pending_unlock_key = Some(VersionedUnlockKey { version: next_version(cluster), key });
-    mark_updated(cluster, stamp);
-}
-
-fn mark_updated(cluster: &mut Cluster, stamp: &mut Stamp) {
-    cluster.meta.version_index = stamp.index;
-    cluster.meta.updated_at = stamp.at;
-    stamp.record_event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
+    stamp.mark_updated(cluster);
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ impl State {
 
     fn put_version(&mut self, stamp: &mut Stamp, put: Put) -> Result<Outcome, Refusal> {
         let Put { key, number, sealed, form, cas, origin } = put;
-        self.refuse_old_keys([&sealed].into_iter())?;
+        self.refuse_old_keys([&sealed])?;
         let before = self.secret_at(stamp, &key)?;
         if origin.is_some() {
             import::require_unused(&before, number)?;

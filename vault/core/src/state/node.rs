@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::{Stamp, State, not_found};
 use crate::cluster::reenrollment::{deadline_after_issue, may_reenroll};
 use crate::cluster::root::NodeTrust;
+use crate::exposure::ClusterKey;
 use crate::id::NodeId;
 use crate::keys::seal::Sealed;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, NODES_NAMED_MAX, REMOVED_KEPT_SECS};
@@ -432,20 +433,20 @@ impl State {
         role: Role,
         sealed: Sealed,
     ) -> Result<Outcome, Refusal> {
-        self.refuse_old_keys([&sealed].into_iter())?;
-        let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
-        let cluster = Arc::make_mut(cluster);
+        self.refuse_old_keys([&sealed])?;
+        let cluster = self.cluster_mut()?;
+        stamp.mark_updated(cluster);
         match role {
-            Role::Worker => cluster.worker_token = sealed,
+            Role::Worker => {
+                cluster.worker_token = sealed;
+                self.track_replacement(ClusterKey::WorkerToken);
+            }
             Role::Manager => {
                 cluster.manager_token = sealed;
                 self.pending_actions.token_changed();
+                self.track_replacement(ClusterKey::ManagerToken);
             }
         }
-        cluster.meta.version_index = stamp.index;
-        cluster.meta.updated_at = stamp.at;
-        let id = cluster.id.object();
-        stamp.record_event(ObjectKind::Cluster, EventAction::Update, id, "default");
         Ok(Outcome::Done)
     }
 
@@ -495,8 +496,7 @@ impl State {
     }
 
     pub(super) fn change_node(&mut self, stamp: &mut Stamp, mut node: Node) {
-        node.meta.version_index = stamp.index;
-        node.meta.updated_at = stamp.at;
+        node.meta = stamp.updated(node.meta);
         self.put_node(stamp, node);
     }
 
@@ -504,13 +504,7 @@ impl State {
     fn put_node(&mut self, stamp: &mut Stamp, node: Node) {
         let before = self.nodes.get(&node.id);
         let changes = before.and_then(|before| diff_node(before, &node));
-        stamp.record_event_with_changes(
-            ObjectKind::Node,
-            EventAction::Update,
-            node.id.object(),
-            node.hostname.as_str(),
-            changes,
-        );
+        stamp.record_node_event(EventAction::Update, &node).changes = changes;
         self.nodes.insert(node);
     }
 }

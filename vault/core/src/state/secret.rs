@@ -59,16 +59,14 @@ pub struct SecretTable {
 
 impl SecretTable {
     pub(super) fn new(class: Class) -> Self {
-        let by_epoch = imbl::OrdMap::new();
-        let canaries = imbl::OrdSet::new();
         Self {
             class,
             table: Table::default(),
             scheduled: imbl::OrdSet::new(),
             memory_bytes: 0,
             by_prefix: PrefixTotals::default(),
-            by_epoch,
-            canaries,
+            by_epoch: imbl::OrdMap::new(),
+            canaries: imbl::OrdSet::new(),
             expiring: ExpiryIndex::default(),
         }
     }
@@ -179,9 +177,9 @@ impl State {
     /// Rejects values sealed under an older epoch, whose key is about to be destroyed.
     pub(super) fn refuse_old_keys<'a>(
         &self,
-        mut values: impl Iterator<Item = &'a Sealed>,
+        values: impl IntoIterator<Item = &'a Sealed>,
     ) -> Result<(), Refusal> {
-        if values.any(|sealed| sealed.epoch < self.epoch) { Err(Refusal::OldKey) } else { Ok(()) }
+        values.into_iter().all(|sealed| sealed.epoch >= self.epoch).ok_or(Refusal::OldKey)
     }
 
     pub(super) fn create_secrets(
@@ -529,15 +527,10 @@ impl State {
             });
             self.prepare_key_write(stamp, class, &mut object);
 
-            object.meta.version_index = stamp.index;
-            object.meta.updated_at = stamp.at;
-            stamp.record_event_with_changes(
-                class.into(),
-                EventAction::Update,
-                object.id,
-                object.name.shared(),
-                changes,
-            );
+            object.meta = stamp.updated(object.meta);
+            let name = object.name.shared();
+            stamp.record_event(class.into(), EventAction::Update, object.id, name).changes =
+                changes;
 
             self.put_object(class, object);
         }

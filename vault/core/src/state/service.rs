@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use super::access::required_permissions::on_certificates;
 use super::secret::granted_files::require_servable;
-use super::{Stamp, State, no_version, not_found};
-use crate::access::{Approver, RefusalKind, Verb, add_authors};
+use super::{Stamp, State, invalid, no_version, not_found};
+use crate::access::{Approver, Verb, add_authors};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
-use crate::secret::{Class, Meta, Secret, VersionRef};
+use crate::secret::{Class, Secret, VersionRef};
 use crate::service::task::{Task, TaskState};
 use crate::service::{
     Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
@@ -80,7 +80,7 @@ impl State {
             (Some(before), stamp.author.clone())
         };
 
-        let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
+        let meta = stamp.updated(changed.meta);
         let service = Service { meta, previous, changed_by, ..changed };
         self.put_service(stamp, EventAction::Update, service);
         Ok(Outcome::Done)
@@ -108,9 +108,9 @@ impl State {
             }
             None => return Ok(()),
         };
-        Err(RefusalKind::Invalid.with_message(format!(
+        Err(invalid(format!(
             "{problem}, and those run no tasks and serve no volumes. Choose a worker with --constraint, or add one: coffer cluster join-token worker"
-        )).into())
+        )))
     }
 
     /// Returns whether a placement matches some nodes, but none that accepts any work.
@@ -137,7 +137,7 @@ impl State {
         let message = "manually requested rollback".to_owned();
         let changed = self.with_new_spec(stamp, service, spec, Cause::Rollback, message)?;
 
-        let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
+        let meta = stamp.updated(changed.meta);
         let service = Service { meta, previous, changed_by, ..changed };
         self.put_service(stamp, EventAction::Update, service);
         Ok(Outcome::Done)
@@ -196,8 +196,7 @@ impl State {
         let spec_index = matching_index.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
 
         // Keep only the specs that tasks may still be running.
-        let running =
-            self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
+        let running = self.tasks.live(service.id);
         let used: BTreeSet<u64> = running.map(|task| task.spec_index).collect();
         let current_index = service.spec_index;
         specs.retain(|index, _| {
@@ -300,13 +299,8 @@ impl State {
         }
 
         self.index_grants(&service);
-        stamp.record_event_with_changes(
-            service.spec.kind(),
-            action,
-            id.object(),
-            service.spec.name.as_str(),
-            changes,
-        );
+        let name = service.spec.name.as_str();
+        stamp.record_event(service.spec.kind(), action, id.object(), name).changes = changes;
 
         self.track_service(id, |state| state.services.insert(id.object(), Arc::new(service)));
         self.drop_unused_certificates(id);
@@ -369,6 +363,13 @@ impl State {
         let first = (secret, ServiceId::from(ObjectId::MIN));
         let granted = self.granted.range(first..).take_while(move |(id, _)| *id == secret);
         granted.filter_map(|(_, service)| self.services.get(service.object()))
+    }
+
+    /// Returns a service's current task spec, and the earlier ones that its live tasks still use.
+    pub(super) fn specs_in_use<'a>(&self, service: &'a Service) -> Vec<&'a Arc<TaskSpec>> {
+        let live = self.tasks.live(service.id).map(|task| task.spec_index);
+        let indexes: BTreeSet<_> = live.chain([service.spec_index]).collect();
+        indexes.into_iter().filter_map(|index| service.task_spec(index)).collect()
     }
 
     /// Returns a task's spec, or `None` if its service was removed or has been updated many times
@@ -497,7 +498,7 @@ impl State {
             // Bump the version index, so that a client that read the failed spec cannot
             // accidentally restore it with its next update.
             Ok(changed) => {
-                let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
+                let meta = stamp.updated(changed.meta);
                 Service { meta, previous: None, ..changed }
             }
             Err(refusal) => {

@@ -30,7 +30,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let webhook = match change {
             WebhookChange::Set(endpoint) => {
-                self.refuse_old_keys([&endpoint].into_iter())?;
+                self.refuse_old_keys([&endpoint])?;
                 // Advance the workload index to wake the webhook controller.
                 self.workload_index = stamp.index;
                 self.track_replacement(ClusterKey::Webhook);
@@ -44,8 +44,7 @@ impl State {
                 webhook
             }),
         };
-        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
-        cluster.webhook = webhook.map(Arc::new);
+        self.cluster_mut()?.webhook = webhook.map(Arc::new);
         Ok(Outcome::Done)
     }
 

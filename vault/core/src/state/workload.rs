@@ -8,7 +8,7 @@ use std::sync::Arc;
 use coffer_pki::workload::{Reason, Revocation, Serial};
 
 use super::command::{ObjectKind, Outcome, Refusal};
-use super::{Stamp, State, not_found};
+use super::{Stamp, State, invalid, not_found};
 use crate::access::{Kind, RefusalKind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::exposure::ClusterKey;
@@ -45,10 +45,6 @@ impl Stamp {
     pub(super) fn audit_certificate(&mut self, request: &CertificateRequest, detail: String) {
         let owner = Some(request.owner.clone()).filter(|owner| !owner.is_empty());
         self.audited = Some((owner.or_else(|| request.account()).unwrap_or_default(), detail));
-    }
-
-    pub(super) fn audit(&mut self, detail: String) {
-        self.audited = Some((String::new(), detail));
     }
 }
 
@@ -234,7 +230,7 @@ impl State {
         let record = self.workload.certificate(serial).cloned().ok_or_else(missing)?;
         if record.revoked.is_some() {
             let text = format!("certificate {serial} is already revoked");
-            return Err(RefusalKind::Invalid.with_message(text).into());
+            return Err(invalid(text));
         }
 
         let request = &record.request;
@@ -290,7 +286,7 @@ impl State {
             let text = format!(
                 "{name} has no certificates; add one: coffer service update --cert-add NAME {name}"
             );
-            return Err(RefusalKind::Invalid.with_message(text).into());
+            return Err(invalid(text));
         }
         let revision = self.workload_mut().services.entry(id).or_default();
         (revision.changed, revision.renewed) = (stamp.index, stamp.index);
@@ -310,7 +306,7 @@ impl State {
                 let text = format!(
                     "profile {name} already exists; to change it: coffer cert profile update {name}"
                 );
-                return Err(RefusalKind::Invalid.with_message(text).into());
+                return Err(invalid(text));
             }
             (Err(_), None) if self.workload.profiles.len() >= PROFILES_MAX => {
                 let text =
@@ -347,7 +343,7 @@ impl State {
             let text = format!(
                 "profile {name} is in use by {users}: remove those certificates or keys first"
             );
-            return Err(RefusalKind::Invalid.with_message(text).into());
+            return Err(invalid(text));
         }
         stamp.audit(format!("removed profile {name}"));
         self.workload_mut().profiles.remove(name);

@@ -175,14 +175,10 @@ impl State {
         let templates: BTreeSet<_> =
             objects.iter().filter(|object| object.is_template).map(|object| object.id).collect();
         for service in self.services.iter().take_while(|_| !templates.is_empty()) {
-            let running =
-                self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
-            let indexes: BTreeSet<_> =
-                running.map(|task| task.spec_index).chain([service.spec_index]).collect();
-            let specs = indexes.into_iter().filter_map(|index| service.task_spec(index));
-            for spec in specs
-                .filter(|spec| spec.grants.iter().any(|grant| templates.contains(&grant.object)))
-            {
+            for spec in self.specs_in_use(service) {
+                if !spec.grants.iter().any(|grant| templates.contains(&grant.object)) {
+                    continue;
+                }
                 let required = on_grants(Verb::Use, &spec.grants)
                     .chain(on_folders(&service.spec))
                     .chain([on_service(Verb::Read, service)]);

@@ -1,11 +1,11 @@
 //! The rules for the secrets that hold the API port's certificate and key.
 
-use crate::access::{Kind, RefusalKind, RequiredPermission, Verb};
+use crate::access::{Kind, RequiredPermission, Verb};
 use crate::cluster::api_port::ApiCertificate;
 use crate::id::ObjectId;
 use crate::secret::{Class, Secret};
-use crate::state::State;
 use crate::state::command::Refusal;
+use crate::state::{State, invalid};
 
 impl State {
     /// Returns a log index that increases whenever the API port's settings or secrets change.
@@ -43,7 +43,7 @@ impl State {
             "secret '{}' is in use by the API port. First run: coffer cluster update --api-cert none",
             secret.name
         );
-        Err(RefusalKind::Invalid.with_message(text).into())
+        Err(invalid(text))
     }
 
     /// Rejects a certificate whose secrets were removed after they were looked up.

@@ -1,7 +1,5 @@
 //! Applies scheduled backup actions.
 
-use std::sync::Arc;
-
 use crate::cluster::backups::BackupChange;
 use crate::state::command::{ObjectKind, Outcome, Refusal};
 use crate::state::event::EventAction;
@@ -19,7 +17,7 @@ impl State {
             BackupChange::Report(_, Ok(_)) => Some("backup made"),
             BackupChange::Report(_, Err(_)) => Some("backup failed"),
         };
-        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
+        let cluster = self.cluster_mut()?;
         if cluster.backups.apply(stamp.at, step)
             && let Some(name) = event
         {

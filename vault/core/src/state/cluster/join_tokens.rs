@@ -71,11 +71,7 @@ impl JoinTokens {
             }
             self.0.remove(&id);
         }
-        if self.0.len() < TOKENS_MAX {
-            Ok(())
-        } else {
-            Err(Refusal::TooManyTokens { max: TOKENS_MAX })
-        }
+        (self.0.len() < TOKENS_MAX).ok_or(Refusal::TooManyTokens { max: TOKENS_MAX })
     }
 
     /// Revokes all join tokens, or only those for one role. This is used after the departure of a
@@ -123,12 +119,10 @@ impl State {
         let NewToken { id, role, digest, ttl_secs, uses_max, returning } = new;
         let is_taken = self.tokens.get(id).is_some() || self.tokens.with_digest(&digest).is_some();
         if is_taken {
-            let kind = ObjectKind::Token;
-            let name = id.to_string();
-            return Err(Refusal::NameTaken { kind, name });
+            return Err(Refusal::NameTaken { kind: ObjectKind::Token, name: id.to_string() });
         }
-        if let Some(node) =
-            returning.filter(|node| !self.nodes.contains(node) && !self.restore.is_dormant(*node))
+        if let Some(node) = returning
+            && !self.is_member(node)
         {
             return Err(not_found(ObjectKind::Node, node.object()));
         }
@@ -159,12 +153,8 @@ impl State {
         let token = self.tokens.get(id).ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
         if token.revoked_at.is_none() {
             let revoked = Token { revoked_at: Some(stamp.at), ..Token::clone(token) };
-            stamp.record_event(
-                ObjectKind::Token,
-                EventAction::Update,
-                id.object(),
-                role_name(revoked.role),
-            );
+            let name = role_name(revoked.role);
+            stamp.record_event(ObjectKind::Token, EventAction::Update, id.object(), name);
             self.tokens.insert(revoked);
         }
         Ok(Outcome::Done)

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
-use crate::access::RefusalKind;
 use crate::acme::KeyBlock;
 use crate::cluster::restore::{ClaimError, Restore, RestoreChange, RestoredNode};
 use crate::id::{NodeId, TaskId};
@@ -15,7 +14,7 @@ use crate::service::Grant;
 use crate::service::task::{Task, TaskState};
 use crate::service::volume::VolumeReport;
 use crate::state::command::{Action, ClusterAction, Outcome, Refusal};
-use crate::state::{NodeTable, Stamp, State, VolumeReports, assigned_task};
+use crate::state::{NodeTable, Stamp, State, VolumeReports, assigned_task, invalid};
 
 impl From<RestoreChange> for Action {
     fn from(change: RestoreChange) -> Self {
@@ -53,7 +52,7 @@ impl State {
         if let Some(replaced) = replaced {
             if replaced.role != Role::Manager {
                 let text = format!("{replaces} was a worker: --replace takes a former manager");
-                return Err(RefusalKind::Invalid.with_message(text).into());
+                return Err(invalid(text));
             }
             node.labels = replaced.labels.clone();
             report.serves_docker =

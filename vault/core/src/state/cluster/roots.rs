@@ -10,7 +10,6 @@ use coffer_pki::rotation::{
     RotationEvaluation, RotationOutcome,
 };
 
-use crate::cluster::Cluster;
 use crate::cluster::root::{
     BeginRotation, DENIED_MAX, LINKS_MAX, NodeTrust, RootChange, RootRefusal, Roots, RotationStep,
     TrustInstructions,
@@ -75,15 +74,11 @@ impl State {
         }
         let cluster = self.cluster_mut()?;
         if !keeps_version {
-            (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
+            cluster.meta = stamp.updated(cluster.meta);
         }
         let id = cluster.id.object();
         stamp.record_event(ObjectKind::Cluster, EventAction::Update, id, "root");
         Ok(Outcome::Done)
-    }
-
-    fn cluster_mut(&mut self) -> Result<&mut Cluster, Refusal> {
-        Ok(Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?))
     }
 
     /// Returns the rotation in progress, provided that it has this ID.
@@ -98,7 +93,7 @@ impl State {
         stamp: &Stamp,
         begin_args: BeginRotation,
     ) -> Result<(), Refusal> {
-        self.refuse_old_keys(begin_args.key.iter())?;
+        self.refuse_old_keys(&begin_args.key)?;
 
         let roots = &mut self.cluster_mut()?.roots;
         let running = roots.change.as_ref().map(|change| &change.rotation);
@@ -226,7 +221,7 @@ impl State {
         }
 
         let tokens = tokens.ok_or(RootRefusal::OutOfStep)?;
-        self.refuse_old_keys(tokens.iter())?;
+        self.refuse_old_keys(&tokens)?;
         let cluster = self.cluster_mut()?;
         let change = cluster.roots.change.take().ok_or(RootRefusal::NoRotation)?;
 

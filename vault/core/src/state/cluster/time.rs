@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coffer_pki::validity::Validity;
 use imbl::OrdSet;
 
-use crate::access::{FOREVER, RefusalKind};
+use crate::access::FOREVER;
 use crate::acme::ExternalKey;
 use crate::cluster::hold::{Gap, Rewind, TimeChange, TimeHistory};
 use crate::cluster::join_token::{JoinTokenStatus, Token};
@@ -17,7 +17,7 @@ use crate::secret::{Class, Meta, Secret};
 use crate::service::Service;
 use crate::service::task::Task;
 use crate::state::command::{Action, ClusterAction, NodeAction, Outcome, Refusal};
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, invalid};
 use crate::time::Timestamp;
 
 /// A function that receives a credential's expiry and its description, and returns the new expiry.
@@ -165,7 +165,7 @@ impl State {
             TimeChange::SetBack(_) => {}
             TimeChange::EndHold if self.time.is_ahead => {
                 let text = "the hold cannot end while the cluster's time is ahead of the managers' clocks. Correct the clocks or, if they are right, run: coffer cluster time --set-back";
-                return Err(RefusalKind::Invalid.with_message(text).into());
+                return Err(invalid(text));
             }
             TimeChange::EndHold => {
                 stamp.audit("ended the hold".to_owned());

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::invalid;
 use crate::access::{Kind, Permissions, RefusalKind, RequiredPermission, Verb};
 use crate::audit::attribution::Note;
 use crate::exposure::{Case, CaseAction, Item, ItemKind, ItemState, Signature, Subject};
@@ -15,7 +14,7 @@ use crate::secret::fields::Form;
 use crate::secret::rotation::{RotationAction, RotationChange, RoundStep};
 use crate::secret::{Class, Secret};
 use crate::state::command::{Action, Outcome, Refusal, SecretAction};
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, invalid};
 use crate::time::Timestamp;
 use crate::words::truncated_list;
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::history::{author_link, delegation_links};
-use super::invalid;
 use super::reach::Reach;
 use crate::access::{
     Author, Binding, Credential, Delegation, FOREVER, IdentityChange, IdentityName, Kind, Policy,
@@ -21,7 +20,7 @@ use crate::service::{Grant, Service, ServiceSpec};
 use crate::state::access::leftovers::{Creation, Leftover};
 use crate::state::command::{Action, Refusal, SecretAction, ServiceAction, UpdateService};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, invalid};
 use crate::time::Timestamp;
 
 impl State {

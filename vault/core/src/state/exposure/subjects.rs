@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{Report, invalid};
+use super::Report;
 use crate::access::{IdentityName, Kind, Permissions, RefusalKind, TokenDigest, Verb};
 use crate::exposure::{Party, Subject};
 use crate::id::NodeId;
 use crate::secret::{Class, VersionRef};
 use crate::state::command::Refusal;
-use crate::state::{State, no_version};
+use crate::state::{State, invalid, no_version};
 use crate::time::Timestamp;
 
 impl Permissions {
@@ -170,7 +170,7 @@ impl State {
     }
 
     /// Returns whether a node can connect, now or after it has claimed its record.
-    pub(super) fn is_member(&self, id: NodeId) -> bool {
+    pub(in crate::state) fn is_member(&self, id: NodeId) -> bool {
         self.nodes.contains(&id) || self.restore.is_dormant(id)
     }
 

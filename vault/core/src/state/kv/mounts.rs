@@ -83,7 +83,7 @@ impl State {
         change: MountChange,
     ) -> Result<Outcome, Refusal> {
         let MountChange { name, is_new, description, rules, refresh_secs } = change;
-        stamp.audited = Some((String::new(), format!("mount {}/", name.as_str())));
+        stamp.audit(format!("mount {}/", name.as_str()));
         if is_new && self.is_mount_taken(&name) {
             return Err(invalid(format!("path is already in use at {}/", name.as_str())).into());
         }
@@ -123,7 +123,7 @@ impl State {
         name: &MountName,
         ids: &[ObjectId],
     ) -> Result<Outcome, Refusal> {
-        stamp.audited = Some((String::new(), format!("mount {}/", name.as_str())));
+        stamp.audit(format!("mount {}/", name.as_str()));
         if self.plan_unmount(name)? != ids {
             return Err(Refusal::NumberTaken);
         }

@@ -148,7 +148,7 @@ impl State {
 
         let listed: Vec<_> = numbers.iter().map(|number| format!("v{number}")).collect();
         let detail = format!("{mark:?} {}", listed.join(" ")).to_lowercase();
-        stamp.audited = Some((String::new(), detail));
+        stamp.audit(detail);
         if mark != Mark::Undelete {
             self.require_unreferenced(&secret, &numbers)?;
         }
@@ -181,13 +181,8 @@ impl State {
         let name = secret.name.clone();
 
         let dependents = self.services_granted(secret.id).filter(|service| {
-            let running =
-                self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
-            let indexes: BTreeSet<_> =
-                running.map(|task| task.spec_index).chain([service.spec_index]).collect();
-            let specs = indexes.into_iter().filter_map(|index| service.task_spec(index));
-            let grants =
-                specs.flat_map(|spec| &spec.grants).filter(|grant| grant.object == secret.id);
+            let grants = self.specs_in_use(service).into_iter().flat_map(|spec| &spec.grants);
+            let grants = grants.filter(|grant| grant.object == secret.id);
             let mut versions = grants.filter_map(|grant| secret.resolve(&grant.version));
             versions.any(|version| numbers.contains(&version.number))
         });

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{Approver, RefusalKind, Verb};
+use crate::access::{Approver, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use crate::secret::canary_timers::has_canary_services;
@@ -11,7 +11,7 @@ use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::service::holder::{Cause, HolderState};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, invalid};
 use crate::time::Timestamp;
 use crate::words::quoted;
 
@@ -64,7 +64,7 @@ impl State {
             "no service can take part in a canary of '{}'. Continue without a canary, or grant its current version as a file to a service with --secret-update live",
             object.name
         );
-        Err(RefusalKind::Invalid.with_message(text).into())
+        Err(invalid(text))
     }
 
     /// Returns the outcome of an object's last canary.

@@ -89,7 +89,7 @@ impl Stamp {
         changes: impl IntoIterator<Item = ExpiryChange>,
     ) {
         if let Some(change) = changes.into_iter().find_map(ExpiryChange::non_empty) {
-            self.audited = Some((String::new(), change.to_string()));
+            self.audit(change.to_string());
         }
     }
 }

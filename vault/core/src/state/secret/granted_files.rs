@@ -3,12 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::access::RefusalKind;
 use crate::secret::fields::{FieldName, Form};
 use crate::secret::{Class, Secret, Version, VersionLabel, VersionRef};
 use crate::service::{Grant, Service, TaskSpec};
-use crate::state::State;
 use crate::state::command::Refusal;
+use crate::state::{State, invalid};
 
 /// The reason that a grant cannot be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -77,7 +76,7 @@ pub(in crate::state) fn require_servable(grant: &Grant, object: &Secret) -> Resu
     let name = &object.name;
     let text =
         format!("cannot grant {class} '{name}': {reason}. Check the grant's field and version");
-    Err(RefusalKind::Invalid.with_message(text).into())
+    Err(invalid(text))
 }
 
 /// Rejects a template that is a JSON object, because rendering it could produce invalid JSON.
@@ -89,7 +88,7 @@ pub(in crate::state) fn refuse_object_template(
         return Ok(());
     }
     let text = "a template cannot have fields: store it as raw text";
-    Err(RefusalKind::Invalid.with_message(text).into())
+    Err(invalid(text))
 }
 
 fn breakage<'a>(grant: &'a Grant, before: &Secret, after: &Secret) -> Option<Breakage<'a>> {

@@ -302,7 +302,7 @@ impl State {
         let long_running = service.filter(|service| !grants.is_empty() && !service.spec.is_job());
 
         let mut holders = Vec::new();
-        for task in self.tasks.of_service(id).filter(|task| !task.status.state.has_ended()) {
+        for task in self.tasks.live(id) {
             let desired = Desired::new(object, &grants, |grant| {
                 self.canary_version_for(task, grant, &mut orders)
                     .filter(|_| self.gets_live_updates(task))

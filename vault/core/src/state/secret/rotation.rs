@@ -8,7 +8,7 @@ mod schedules;
 
 pub use due::DueStep;
 
-use crate::access::{Kind, Permissions, RefusalKind, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::audit::ClusterAction;
 use crate::id::ServiceId;
 use crate::secret::canary::Failure;
@@ -18,7 +18,7 @@ use crate::secret::{Class, Secret, VersionLabel};
 use crate::service::Service;
 use crate::service::task::TaskState;
 use crate::state::command::{NewVersion, Outcome, Refusal, TaskChange};
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, invalid};
 use crate::time::Timestamp;
 use crate::words::quoted;
 
@@ -44,7 +44,7 @@ impl State {
             (DueStep::Create, RotationAction::Create(version, has_other_user))
                 if version.number == secret.next =>
             {
-                self.refuse_old_keys([&version.sealed].into_iter())?;
+                self.refuse_old_keys([&version.sealed])?;
                 // The user and the other fields were chosen from the version that was current.
                 if version.expected != Some(secret.meta.version_index) {
                     return Ok(Outcome::Done);
@@ -151,7 +151,7 @@ impl State {
     }
 
     fn stop_job(&mut self, stamp: &mut Stamp, job: ServiceId) {
-        let running = self.tasks.of_service(job).filter(|task| !task.status.state.has_ended());
+        let running = self.tasks.live(job);
         let stops = running.map(|task| TaskChange::Desire(task.id, TaskState::Shutdown)).collect();
         self.change_tasks(stamp, stops);
     }
@@ -284,8 +284,4 @@ impl Secret {
 
 fn add_secs(time: Timestamp, secs: u64) -> Timestamp {
     time.plus(secs.saturating_mul(1_000_000_000))
-}
-
-fn invalid(text: impl Into<String>) -> Refusal {
-    RefusalKind::Invalid.with_message(text.into()).into()
 }

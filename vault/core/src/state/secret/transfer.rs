@@ -106,7 +106,7 @@ impl State {
         // queries find the secret by its old name.
         stamp.record_event(ObjectKind::Secret, EventAction::Remove, id, secret.name.shared());
         stamp.record_event(ObjectKind::Secret, EventAction::Create, id, name.shared());
-        stamp.audited = Some((String::new(), format!("renamed to {name}")));
+        stamp.audit(format!("renamed to {name}"));
         self.rename_grants(id, &name);
         // `updated_at` is kept, because the scheduler takes it as the time of the last new value.
         (secret.name, secret.meta.version_index) = (name, stamp.index);

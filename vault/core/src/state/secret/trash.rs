@@ -10,11 +10,11 @@ use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::name::Folded;
 use crate::secret::trash::{DeletedSecret, TRASH_BATCH_MAX, Trash, TrashChange, TrashStep};
-use crate::secret::{Class, Meta, Secret};
+use crate::secret::{Class, Secret};
 use crate::state::command::growth::CapacityError;
 use crate::state::command::{Action, ObjectKind, Outcome, Refusal, SecretAction};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State, not_found};
+use crate::state::{Stamp, State, invalid, not_found};
 use crate::time::Timestamp;
 
 /// A purge frees an extra 1% of the exceeded limit, up to this amount, so that the following writes
@@ -174,7 +174,7 @@ impl State {
             self.exposure.sightings.record(secret, version, stamp.at);
         }
         if self.trash_retention_secs() > 0 {
-            let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
+            let meta = stamp.updated(secret.meta);
             let secret = Secret { meta, canary: 0, ..secret.clone() };
             self.trash.insert(DeletedSecret { secret });
         } else {
@@ -235,7 +235,7 @@ impl State {
                 let text = format!(
                     "cannot undelete {name}: a secret with that name already exists. Rename it first with 'coffer secret mv'"
                 );
-                return Err(RefusalKind::Invalid.with_message(text).into());
+                return Err(invalid(text));
             }
             if !names.insert(name.folded()) {
                 return Err(Refusal::NamedTwice { kind, name: name.clone() });
@@ -245,7 +245,7 @@ impl State {
         for id in ids {
             let Some(deleted) = self.trash.remove(*id) else { continue };
             let DeletedSecret { secret } = Arc::unwrap_or_clone(deleted);
-            let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
+            let meta = stamp.updated(secret.meta);
             stamp.record_event(kind, EventAction::Create, secret.id, secret.name.shared());
             let mut secret = Secret { meta, ..secret };
             secret.pause_rotation(stamp.index);

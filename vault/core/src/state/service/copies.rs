@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::access::{Kind, Permissions, RefusalKind, Verb};
+use crate::access::{Kind, Permissions, Verb};
 use crate::id::{NodeId, ServiceId};
-use crate::secret::Meta;
 use crate::service::assignment::VolumeAssignment;
 use crate::service::task::{Task, TaskState};
 use crate::service::volume::{CopyState, VolumeInUse};
 use crate::service::{Service, ServiceSpec};
 use crate::state::command::{ObjectKind, Outcome, Refusal, TaskChange};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State, not_found};
+use crate::state::{Stamp, State, invalid, not_found};
 use crate::words::truncated_list;
 
 const DISPLACED_NAMED_MAX: usize = 10;
@@ -61,7 +60,7 @@ impl State {
     pub fn copies(&self, volume: &Service) -> Vec<(CopyState, NodeId, Option<&Task>)> {
         let placed = self.nodes().filter(|node| volume.spec.admits(node));
         let mut copies: BTreeMap<_, _> = placed.map(|node| (node.id, None)).collect();
-        let live = self.tasks.of_service(volume.id).filter(|task| !task.status.state.has_ended());
+        let live = self.tasks.live(volume.id);
         copies.extend(live.map(|task| (task.node, Some(task.as_ref()))));
 
         let (last_change, _) = self.last_change(volume.id, &volume.spec.task.grants);
@@ -164,7 +163,7 @@ impl State {
             self.workload_mut().services.entry(volume.id).or_default().changed = stamp.index;
         }
         self.restore.record_removals(&volume, Some(&spec));
-        let meta = Meta { created_at: volume.meta.created_at, ..stamp.meta() };
+        let meta = stamp.updated(volume.meta);
         let changed_by = stamp.author.clone();
         let volume = Service { meta, spec, changed_by, is_incomplete, ..volume };
         self.put_service(stamp, EventAction::Update, volume);
@@ -196,6 +195,6 @@ impl State {
                 "volume {name} is not on {host}: see 'coffer volume inspect --pretty {name}'"
             ),
         };
-        Err(RefusalKind::Invalid.with_message(text).into())
+        Err(invalid(text))
     }
 }

@@ -5,16 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::expansion::{Expansion, FolderProblem, Omission, delivered_forms};
-use crate::access::{FOREVER, Kind, Permissions, RefusalKind, RequiredPermission, Verb};
+use crate::access::{FOREVER, Kind, Permissions, RequiredPermission, Verb};
 use crate::environment::{Environment, Folder, STAGE, SUBSCRIBERS_MAX};
 use crate::id::{ObjectId, ServiceId};
 use crate::name::Folded;
-use crate::secret::Meta;
 use crate::secret::fields::Form;
 use crate::service::{Cause, Follow, Grant, Service, ServiceSpec, TaskSpec};
 use crate::state::command::{Action, ObjectKind, Refusal, SecretAction, ServiceAction};
 use crate::state::event::{Event, EventAction};
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, invalid};
 use crate::words::{quoted, truncated_list};
 
 const NOTICES_MAX: usize = 100;
@@ -386,7 +385,7 @@ impl State {
             return;
         }
 
-        let meta = Meta { created_at: before.meta.created_at, ..stamp.meta() };
+        let meta = stamp.updated(before.meta);
         let service = Service { meta, is_incomplete, ..before.clone() };
         self.restore.record_removals(&service, Some(&spec));
         let changed = if spec.is_volume() {
@@ -418,8 +417,4 @@ impl State {
         }
         ungranted.is_empty() && self.fits(task)
     }
-}
-
-fn invalid(text: String) -> Refusal {
-    RefusalKind::Invalid.with_message(text).into()
 }

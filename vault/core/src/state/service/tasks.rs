@@ -38,6 +38,11 @@ impl Tasks {
         ids.filter_map(|(.., task)| self.by_id.get(task))
     }
 
+    /// Returns a service's tasks that have not ended, including those that have not started yet.
+    pub(in crate::state) fn live(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        self.of_service(service).filter(|task| !task.status.state.has_ended())
+    }
+
     /// Returns the tasks in one slot of a service.
     pub fn of_slot(&self, service: ServiceId, slot: u64) -> impl Iterator<Item = &Arc<Task>> {
         let first = (service, slot, TaskId::from(ObjectId::MIN));

@@ -3,15 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::access::RefusalKind;
 use crate::id::{NodeId, ServiceId};
 use crate::restarts::holder_key;
 use crate::service::holder::Receipt;
 use crate::service::volume::{
     HolderFailure, OnRotation, Proof, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
-use crate::state::State;
 use crate::state::command::{Outcome, Refusal};
+use crate::state::{State, invalid};
 use crate::time::Timestamp;
 
 /// How long a node that is down still holds back the others. It may only be rebooting.
@@ -128,7 +127,7 @@ impl State {
         let text = format!(
             "volume {volume} has no stopped container or unit with this name: see 'coffer volume ps {volume}'"
         );
-        Err(RefusalKind::Invalid.with_message(text).into())
+        Err(invalid(text))
     }
 
     /// Edits each node's entry for a volume. `change` is also told whether the node is ready.

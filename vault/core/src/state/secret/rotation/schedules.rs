@@ -1,6 +1,6 @@
 //! Sets and removes schedules, starts and cancels rounds, and checks the permissions for these.
 
-use super::{add_secs, invalid};
+use super::add_secs;
 use crate::access::{Approver, Kind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::secret::fields::FieldName;
@@ -12,7 +12,7 @@ use crate::secret::{Class, Secret, version_bytes};
 use crate::service::holder::HolderState;
 use crate::service::{Follow, Grant, Mode, Service};
 use crate::state::command::{Action, Refusal, SecretAction};
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, invalid};
 use crate::time::Timestamp;
 use crate::words::quoted;
 
@@ -60,7 +60,7 @@ impl State {
         };
 
         stamp.audit_kind = Some(ClusterAction::Rotation);
-        stamp.audited = Some((String::new(), format!("rotation {detail}")));
+        stamp.audit(format!("rotation {detail}"));
         secret.set_rotation(rotation);
         self.store_objects(stamp, Class::Secret, vec![secret]);
         Ok(())
