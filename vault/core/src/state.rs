@@ -69,7 +69,7 @@ mod workload;
 
 pub use access::effects::{Effect, Effects, PermissionChange, Sample};
 pub use access::policy_file::{FactChange, Plan};
-pub use acme::{AcmePlan, AcmeSender};
+pub use acme::{AcmePlan, AcmeSender, AcmeUpdate};
 pub use builder::StateBuilder;
 pub use cluster::issued_certificates::{IssuedCertificates, Revoked};
 pub use cluster::join_tokens::JoinTokens;
@@ -373,6 +373,13 @@ impl State {
         self.follow_folders(stamp);
         self.sweep_links();
         Ok(outcome)
+    }
+
+    /// Advances the indexes that controllers and clients watch, after a change to the whole state.
+    fn wake_watchers(&mut self) {
+        self.workload_index = self.index;
+        self.delivery_index = self.index;
+        self.catalog_index = self.index;
     }
 
     fn cluster_mut(&mut self) -> Result<&mut Cluster, Refusal> {

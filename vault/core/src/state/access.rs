@@ -23,6 +23,8 @@ impl State {
         &self.policy
     }
 
+    /// Applies a change to a copy of the policy, and installs that copy once every check has
+    /// passed.
     pub(super) fn change_access(
         &mut self,
         stamp: &Stamp,
@@ -31,6 +33,7 @@ impl State {
         let mut next = self.policy.with_change(step, self.clock)?;
         self.require_client_secrets(step)?;
 
+        // Most logins and logouts leave the bindings and identities alone, and skip this.
         if step.invalidates_plans() {
             next.record_author(&self.policy, step, stamp.caller.as_ref());
             if stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin) {
@@ -43,9 +46,9 @@ impl State {
             self.catalog_index = self.index;
         }
 
-        if step.invalidates_plans()
-            || matches!(step, PolicyChange::Session(SessionChange::RemoveToken(_)))
-        {
+        // An ACME key must not outlive its creator, or the token with which it was created.
+        let removes_token = matches!(step, PolicyChange::Session(SessionChange::RemoveToken(_)));
+        if step.invalidates_plans() || removes_token {
             self.revoke_acme_keys(step, &next);
         }
 

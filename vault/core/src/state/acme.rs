@@ -17,6 +17,7 @@ use crate::audit::ClusterAction;
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
+pub use changes::AcmeUpdate;
 pub use requests::{AcmePlan, AcmeSender};
 
 impl Stamp {
@@ -85,28 +86,30 @@ impl State {
                 self.workload_mut().keys.remove(&id);
                 stamp.audit(format!("removed ACME key {id} and its accounts"));
             }
-            AcmeAction::ResumeKey(id) => {
-                let key = self.require_acme_key(id)?;
-                if !key.is_authorized(&self.policy, stamp.at) {
-                    return Err(invalid(format!(
-                        "the creator of ACME key {id} may not use its profile. Restore that access first, or create a new key"
-                    )));
-                }
-                let mut resumed = ExternalKey { block: None, ..key.clone() };
-                add_authors(
-                    &mut resumed.origin.authors,
-                    stamp.caller.iter().flat_map(Author::names),
-                );
-                Arc::make_mut(&mut self.acme).put_key(resumed);
-                stamp.audit(format!("resumed ACME key {id}"));
-            }
+            AcmeAction::ResumeKey(id) => self.resume_acme_key(stamp, id)?,
             AcmeAction::Client(change) => self.apply_acme_change(stamp, *change)?,
             AcmeAction::Revoke(serial, reason, client) => {
+                // The manager has checked the request, so a failure means that it lost a race.
+                // `NumberTaken` makes it handle the request again.
                 self.revoke_certificate(stamp, serial, reason).map_err(|_| Refusal::NumberTaken)?;
                 stamp.audit_client(&client);
             }
         }
         Ok(Outcome::Done)
+    }
+
+    /// Unblocks a key, provided that its creator may still use its profile.
+    fn resume_acme_key(&mut self, stamp: &mut Stamp, id: ObjectId) -> Result<(), Refusal> {
+        let mut key = ExternalKey { block: None, ..self.require_acme_key(id)?.clone() };
+        if !key.is_authorized(&self.policy, stamp.at) {
+            return Err(invalid(format!(
+                "the creator of ACME key {id} may not use its profile. Restore that access first, or create a new key"
+            )));
+        }
+        add_authors(&mut key.origin.authors, stamp.caller.iter().flat_map(Author::names));
+        Arc::make_mut(&mut self.acme).put_key(key);
+        stamp.audit(format!("resumed ACME key {id}"));
+        Ok(())
     }
 
     /// Destroys all HMAC keys after they were exposed. Existing accounts are unaffected, because
@@ -155,6 +158,8 @@ impl State {
         }
     }
 
+    /// Stores an external account key and its sealed HMAC key. `salt` is used only if this is the
+    /// cluster's first key.
     fn create_acme_key(
         &mut self,
         stamp: &mut Stamp,
@@ -178,6 +183,7 @@ impl State {
         let names = key.spec.names().join(", ");
         let detail = format!("created ACME key {id} with profile {profile} for {names}");
 
+        // Quotas are checked on the result, so add the key to a copy.
         let mut next = Acme::clone(&self.acme);
         next.salt.get_or_insert(salt);
         key.origin.credential = stamp.caller.as_ref().and_then(|caller| caller.credential.clone());
@@ -200,9 +206,11 @@ impl State {
     ) -> Result<(), Refusal> {
         // The change passed this check before it was proposed, so it can only have lost a race. Its
         // manager then handles the request again, and reports the exact problem.
-        let (next, key, _) = self.acme_after(&change).map_err(|_| Refusal::NumberTaken)?;
+        let AcmeUpdate { next, key, .. } =
+            self.acme_after(&change).map_err(|_| Refusal::NumberTaken)?;
 
         let account = change.account;
+        // Only changes to the account itself are audited here. A certificate gets its own record.
         let event = match change.step {
             ClientStep::Register { .. } => Some("registered"),
             ClientStep::Deactivate => Some("was deactivated"),

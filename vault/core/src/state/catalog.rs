@@ -35,29 +35,24 @@ impl State {
     /// one is given. It is much cheaper than `instances`, because anonymous DNS clients call it.
     pub fn healthy_addresses(&self, name: &str, tag: Option<&str>) -> Vec<SocketAddr> {
         let name = Folded::of(name);
-        let has_tag = |tags: &[String], tag: &str| {
-            tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag))
-        };
-
         let Some(service) = self.services.by_name(&name) else {
-            let registered = self.registrations().named(&name);
-            return registered
-                .filter(|registration| {
-                    registration.spec.checks.iter().all(|check| check.status != Health::Critical)
-                })
-                .filter(|registration| tag.is_none_or(|tag| has_tag(&registration.spec.tags, tag)))
-                .map(|registration| SocketAddr::new(registration.address(), registration.spec.port))
+            // Registered instances count only while no service has their name.
+            let healthy = self.registrations().named(&name).filter(|instance| {
+                instance.spec.checks.iter().all(|check| check.status != Health::Critical)
+                    && tag.is_none_or(|tag| has_tag(&instance.spec.tags, tag))
+            });
+            return healthy
+                .map(|found| SocketAddr::new(found.address(), found.spec.port))
                 .collect();
         };
 
+        // All tasks of a service have the same tags.
         if tag.is_some_and(|tag| !has_tag(&labels::tags(&service.spec.labels), tag)) {
             return Vec::new();
         }
         let endpoints = self.tasks.of_service(service.id).filter_map(|task| self.endpoint(task));
-        endpoints
-            .filter(|(.., status)| *status != Health::Critical)
-            .map(|(node, port, _)| SocketAddr::new(node.address, port))
-            .collect()
+        let healthy = endpoints.filter(|(_, _, status)| *status != Health::Critical);
+        healthy.map(|(node, port, _)| SocketAddr::new(node.address, port)).collect()
     }
 
     /// Returns the instances of all services that the caller may see.
@@ -196,6 +191,10 @@ impl State {
         let service = self.services.get(task.service.object()).filter(|_| is_served);
         service.and_then(|service| labels::drain_ns(&service.spec.labels).ok()).unwrap_or(0)
     }
+}
+
+fn has_tag(tags: &[String], tag: &str) -> bool {
+    tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag))
 }
 
 fn registered_instance(registration: &Registration) -> Instance {

@@ -46,8 +46,8 @@ impl State {
     }
 
     /// Lists the keys under `path` on which the caller has the permission `verb`, each with its
-    /// config. Keys are cut after the next `separator`, and values count toward the limit if they
-    /// are read.
+    /// config. Unless `separator` is empty, keys are cut after its first occurrence past `path`.
+    /// Values count toward the size limit if they are read.
     pub fn list_keys<'a>(
         &'a self,
         permissions: &Permissions,
@@ -61,19 +61,23 @@ impl State {
 
         for (scanned, config) in visible.enumerate() {
             let name = config.name.as_str();
-            let rest = name.strip_prefix(path.as_str()).filter(|_| !separator.is_empty());
-            let (_, suffix) = rest.and_then(|rest| rest.split_once(separator)).unwrap_or_default();
-            let key = key_of(config).strip_suffix(suffix).unwrap_or_default();
+            let mut key = key_of(config);
+            if !separator.is_empty()
+                && let Some(rest) = name.strip_prefix(path.as_str())
+                && let Some((_, suffix)) = rest.split_once(separator)
+            {
+                key = key.strip_suffix(suffix).unwrap_or_default();
+            }
 
+            // The names are sorted, so those that are cut to the same key are adjacent.
             let is_new = keys.last().is_none_or(|(last, _)| *last != key);
             if is_new && permissions.may(verb, Kind::Config, name) {
-                let current = config.current_version().filter(|_| verb == Verb::Read);
-                let sizes = [
-                    ENTRY_BYTES,
-                    key.len(),
-                    current.map_or(0, |version| version.sealed.value_len()),
-                ];
-                bytes = sizes.into_iter().fold(bytes, usize::saturating_add);
+                let value_bytes = match config.current_version() {
+                    Some(version) if verb == Verb::Read => version.sealed.value_len(),
+                    Some(_) | None => 0,
+                };
+                let entry_bytes = ENTRY_BYTES.saturating_add(key.len()).saturating_add(value_bytes);
+                bytes = bytes.saturating_add(entry_bytes);
                 keys.push((key, config));
             }
 
@@ -130,6 +134,7 @@ impl State {
         let KeyPut { name, id, number, sealed, flags, cas, same_as } = put;
         let existing = self.configs().by_name(&name.folded());
         let form = Form::default();
+        // As in Consul, the index 0 stands for a key that does not exist.
         require_index(cas, existing.map_or(0, |config| config.meta.version_index))?;
         self.refuse_old_keys([&sealed])?;
 
@@ -143,10 +148,13 @@ impl State {
                 self.configs.insert(config);
                 return Ok(());
             }
+            // The value was sealed for an ID and a version number that no longer apply, so the
+            // manager must seal it again.
             Some(_) | None => return Err(Refusal::NumberTaken),
         };
 
         require_replaceable(before, number)?;
+        // Writing the same value and flags again changes nothing.
         if same_as == Some(before.current()) && before.lifecycle().key.flags == flags {
             return Ok(());
         }

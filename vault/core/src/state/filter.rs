@@ -56,9 +56,12 @@ impl Filters {
         for (key, value) in pairs {
             match (key, class) {
                 ("id", _) => filters.id_prefixes.push(value.to_owned()),
-                ("name", _) => {
-                    filters.name_prefixes.extend((!value.contains('/')).then(|| Folded::of(value)));
+                ("name", _) if value.contains('/') => {
                     filters.name_prefixes.push(Folded::first_path(value));
+                }
+                // Without a slash, the prefix can match plain names as well as paths.
+                ("name", _) => {
+                    filters.name_prefixes.extend([Folded::of(value), Folded::first_path(value)]);
                 }
                 // As in Swarm, configs have no exact-name filter.
                 ("names", Class::Secret) => filters.names.push(Folded::of(value)),

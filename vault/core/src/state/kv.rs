@@ -12,6 +12,7 @@ use crate::consul_kv;
 use crate::kv::{Key, KvAction, Put, RulesChange, invalid};
 use crate::labels::Labels;
 use crate::secret::{Class, Secret, VersionLimit, object_bytes, version_bytes};
+use crate::state::command::growth::label_growth;
 use crate::state::command::{NewVersion, Outcome, Refusal};
 
 impl State {
@@ -76,9 +77,8 @@ impl State {
         let (key, bytes) = match action {
             KvAction::Put(put) => (&put.key, version_bytes(&put.sealed, &put.form)),
             KvAction::Configure(key, _, labels) => {
-                let old =
-                    self.secrets().get(key.id).map_or(0, |secret| secret.labels.memory_bytes());
-                (key, labels.as_ref().map_or(0, Labels::memory_bytes).saturating_sub(old))
+                let old = self.secrets().get(key.id).map(|secret| &secret.labels);
+                (key, label_growth(old, labels.as_ref()))
             }
             KvAction::Mark(..)
             | KvAction::Remove(_)

@@ -100,8 +100,8 @@ impl State {
         if self.nodes.len() >= max { Err(Refusal::TooManyNodes { max }) } else { Ok(()) }
     }
 
-    /// Restores the identity of a worker that lost its files, or whose cluster was restored. Its old
-    /// credentials stop working.
+    /// Restores the identity of a worker that lost its files, or whose cluster was restored. Its
+    /// old credentials stop working.
     fn readmit_node(
         &mut self,
         stamp: &mut Stamp,

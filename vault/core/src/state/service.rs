@@ -152,7 +152,11 @@ impl State {
         Ok(())
     }
 
-    fn service_at_version(&self, id: ServiceId, expected: Option<u64>) -> Result<Service, Refusal> {
+    pub(super) fn service_at_version(
+        &self,
+        id: ServiceId,
+        expected: Option<u64>,
+    ) -> Result<Service, Refusal> {
         let service = self.services.get(id.object());
         let service = service.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?;
         if expected.is_some_and(|expected| expected != service.meta.version_index) {

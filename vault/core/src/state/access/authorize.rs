@@ -28,25 +28,27 @@ use crate::workload::CertAction;
 /// The text that replaces a service's name in an error if the caller may not see that service.
 const HIDDEN: &str = "(hidden from you)";
 
-/// Says what a change to the policy or to the cluster's settings does, for its audit record.
+/// Says what a change to the policy or to the cluster's settings does, for its audit record. The
+/// text is empty for any other action.
 fn describe_change(action: &Action) -> String {
-    let text = match action {
-        Action::Access(step) => return step.to_string(),
-        Action::Cluster(ClusterAction::Configure(change)) => return change.to_string(),
-        Action::Cluster(ClusterAction::Backup(BackupChange::Set(Some(schedule)))) => {
-            return format!(
-                "set backup-every={} backup-keep={} backup-recipient={} backup-dir={}",
-                format_duration(schedule.every_secs),
-                schedule.keep,
-                schedule.recipients.join(","),
-                schedule.dir
-            );
+    match action {
+        Action::Access(step) => step.to_string(),
+        Action::Cluster(ClusterAction::Configure(change)) => change.to_string(),
+        Action::Cluster(ClusterAction::Backup(BackupChange::Set(Some(schedule)))) => format!(
+            "set backup-every={} backup-keep={} backup-recipient={} backup-dir={}",
+            format_duration(schedule.every_secs),
+            schedule.keep,
+            schedule.recipients.join(","),
+            schedule.dir
+        ),
+        Action::Cluster(ClusterAction::Backup(BackupChange::Set(None))) => {
+            "set backup-every=0".into()
         }
-        Action::Cluster(ClusterAction::Backup(BackupChange::Set(None))) => "set backup-every=0",
-        Action::Cluster(ClusterAction::Webhook(WebhookChange::Set(_))) => "set the webhook",
-        Action::Cluster(ClusterAction::Webhook(WebhookChange::Remove)) => "remove the webhook",
-        Action::Keys(KeysAction::SetAutolock(Some(_))) => "set autolock=true",
-        Action::Keys(KeysAction::SetAutolock(None)) => "set autolock=false",
+        Action::Cluster(ClusterAction::Webhook(WebhookChange::Set(_))) => "set the webhook".into(),
+        Action::Cluster(ClusterAction::Webhook(WebhookChange::Remove)) => {
+            "remove the webhook".into()
+        }
+        Action::Keys(KeysAction::SetAutolock(key)) => format!("set autolock={}", key.is_some()),
         Action::Secret(_)
         | Action::Service(_)
         | Action::Node(_)
@@ -55,9 +57,8 @@ fn describe_change(action: &Action) -> String {
         | Action::Cert(_)
         | Action::Acme(_)
         | Action::Case(_)
-        | Action::Audit(_) => "",
-    };
-    text.to_owned()
+        | Action::Audit(_) => String::new(),
+    }
 }
 
 impl Permissions {
@@ -177,6 +178,7 @@ impl State {
         action: &Action,
         now: Timestamp,
     ) -> Result<(), Refusal> {
+        // The rules on who may open or decide an access request apply to root as well.
         if let Action::Access(PolicyChange::Request(step)) = action {
             self.policy.require_permitted_caller(step, permissions, now)?;
         }
@@ -184,21 +186,22 @@ impl State {
         if permissions.is_root() {
             return Ok(());
         }
+        // An admin over a profile may revoke its certificates, whichever service they name.
         if let Action::Cert(CertAction::Revoke(serial, _)) = action
             && self.workload.certificate(*serial).is_some_and(|record| permissions.oversees(record))
         {
             return Ok(());
         }
 
-        let needs = self.required_permissions(action, now);
         // Check the permission on the object first, so that no other error reveals a hidden object.
-        let mut needs = needs.iter().peekable();
+        let mut needs = self.required_permissions(action, now).into_iter().peekable();
         if let Some(object_permission) = needs.next_if(|need| need.kind != Kind::Cluster) {
-            permissions.require(object_permission)?;
+            permissions.require(&object_permission)?;
         }
         self.refuse_without_root(permissions, action)?;
-        needs.try_for_each(|need| permissions.require(need))?;
+        needs.try_for_each(|need| permissions.require(&need))?;
 
+        // A caller who is limited to some networks must not be able to escape that limit.
         if let Action::Access(change) = action {
             permissions.require_same_networks(change)?;
         }
@@ -308,43 +311,44 @@ impl State {
             Action::Service(ServiceAction::Rollback(id, _)) => {
                 return describe_root_only_change(find_service(*id), None);
             }
-            Action::Node(NodeAction::Update(update)) => {
-                let is_same =
-                    |role| self.node(update.id).is_some_and(|node| node.desired_role() == role);
-                (!update.role.is_none_or(is_same))
-                    .then_some("change the role of a node, because a manager has every secret")
+            Action::Node(NodeAction::Update(update))
+                if let Some(role) = update.role
+                    && self.node(update.id).is_none_or(|node| node.desired_role() != role) =>
+            {
+                "change the role of a node, because a manager has every secret"
             }
             // Re-enrolling issues a token that lets any machine take over the node's identity and
             // confirmed attributes.
-            Action::Node(NodeAction::Reenroll(..)) => Some("re-enroll a node"),
-            Action::Node(NodeAction::RequestRenewal(_)) => Some("renew a node's certificate"),
-            Action::Cluster(ClusterAction::RotateToken(role, _)) => {
-                (*role == Role::Manager).then_some("change the managers' join token")
+            Action::Node(NodeAction::Reenroll(..)) => "re-enroll a node",
+            Action::Node(NodeAction::RequestRenewal(_)) => "renew a node's certificate",
+            Action::Cluster(ClusterAction::RotateToken(Role::Manager, _)) => {
+                "change the managers' join token"
             }
             Action::Cluster(ClusterAction::CreateToken(new)) if new.role == Role::Manager => {
-                Some("create join tokens for managers")
+                "create join tokens for managers"
             }
-            Action::Cluster(ClusterAction::CreateToken(_)) => (self.free_token_slots()
-                <= TOKENS_FOR_ROOT)
-                .then_some("use the last free join token slots"),
-            Action::Cluster(ClusterAction::RevokeToken(id)) => {
-                let token = self.tokens.get(*id).filter(|token| token.role == Role::Manager);
-                token.map(|_| "revoke join tokens for managers")
+            Action::Cluster(ClusterAction::CreateToken(_))
+                if self.free_token_slots() <= TOKENS_FOR_ROOT =>
+            {
+                "use the last free join token slots"
+            }
+            Action::Cluster(ClusterAction::RevokeToken(id))
+                if self.tokens.get(*id).is_some_and(|token| token.role == Role::Manager) =>
+            {
+                "revoke join tokens for managers"
             }
             Action::Keys(
                 KeysAction::SetAutolock(_)
                 | KeysAction::RotateUnlockKey(_)
                 | KeysAction::ActivateUnlockKey(_),
-            ) => Some("change autolock and the unlock key"),
-            Action::Cluster(ClusterAction::Configure(_)) => {
-                Some("change the settings of the cluster")
-            }
+            ) => "change autolock and the unlock key",
+            Action::Cluster(ClusterAction::Configure(_)) => "change the settings of the cluster",
             Action::Cluster(ClusterAction::Root(_)) => {
-                Some("change the cluster's root certificate or its signer")
+                "change the cluster's root certificate or its signer"
             }
-            Action::Cluster(ClusterAction::Time(_)) => Some("change the cluster's time"),
+            Action::Cluster(ClusterAction::Time(_)) => "change the cluster's time",
             Action::Cluster(ClusterAction::Backup(_)) => {
-                Some("schedule backups, which hold every secret")
+                "schedule backups, which hold every secret"
             }
             Action::Secret(_)
             | Action::Service(_)
@@ -355,8 +359,8 @@ impl State {
             | Action::Acme(_)
             | Action::Case(_)
             | Action::Access(_)
-            | Action::Audit(_) => None,
+            | Action::Audit(_) => return None,
         };
-        operation.map(|operation| format!("{operation}. Retry as root"))
+        Some(format!("{operation}. Retry as root"))
     }
 }

@@ -81,6 +81,7 @@ impl State {
         for identity in identities {
             let before = active_bindings(&self.policy, identity, now);
             let after = active_bindings(next, identity, now);
+            // Unless they are equal, every old binding is compared with every new one.
             let comparisons = if before == after { 1 } else { after.len().max(1) };
             pairs = pairs.saturating_add(before.len().max(1).saturating_mul(comparisons));
             if pairs > PAIRS_MAX {
@@ -90,9 +91,10 @@ impl State {
             if before == after {
                 continue;
             }
-            for change in permissions_difference(&after, &before, true)
-                .chain(permissions_difference(&before, &after, false))
-            {
+            // A loss is what the opposite change would gain.
+            let losses =
+                gains(&after, &before).map(|gain| PermissionChange { is_gain: false, ..gain });
+            for change in gains(&before, &after).chain(losses) {
                 by_change.entry(change).or_default().insert(identity);
             }
         }
@@ -141,56 +143,60 @@ fn active_bindings(policy: &Policy, identity_name: &IdentityName, now: Timestamp
     capped.filter(|binding| now < binding.until).collect()
 }
 
-/// Returns the permissions that `these` grant and `others` do not.
-fn permissions_difference<'a>(
-    these: &'a [Binding],
-    others: &'a [Binding],
-    is_gain: bool,
+/// Returns the permissions that `after` grants and `before` does not.
+fn gains<'a>(
+    before: &'a [Binding],
+    after: &'a [Binding],
 ) -> impl Iterator<Item = PermissionChange> + 'a {
-    let added = these.iter().filter(|binding| !others.contains(binding));
+    let added = after.iter().filter(|binding| !before.contains(binding));
     added.flat_map(move |binding| {
-        Kind::ALL.iter().flat_map(move |kind| changes_for_kind(binding, *kind, others, is_gain))
+        Kind::ALL.iter().flat_map(move |kind| gains_for_kind(binding, *kind, before))
     })
 }
 
-fn changes_for_kind(
-    binding: &Binding,
-    kind: Kind,
-    others: &[Binding],
-    is_gain: bool,
-) -> Vec<PermissionChange> {
-    let names = binding.names.as_str();
-    // Leave out the permission to see nodes and the cluster. Almost every role has it, so it would
-    // clutter every plan.
-    let is_reported = |verb: &Verb| {
-        binding.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See)
-    };
+/// Returns what `binding` adds to `others` for one kind of object. Verbs that take effect at the
+/// same time share an entry.
+fn gains_for_kind(binding: &Binding, kind: Kind, others: &[Binding]) -> Vec<PermissionChange> {
+    let mut verbs_by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();
+    for &verb in Verb::ALL {
+        // Leave out the permission to see nodes and the cluster. Almost every role has it, so it
+        // would clutter every plan.
+        let is_clutter = verb == Verb::See && !kind.has_names();
+        if is_clutter || !binding.allows(verb, kind, binding.names.as_str()) {
+            continue;
+        }
 
-    let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();
-    for verb in Verb::ALL.iter().copied().filter(is_reported) {
-        let covering = others.iter().filter(|other| other.allows(verb, kind, names));
+        let covering =
+            others.iter().filter(|other| other.allows(verb, kind, binding.names.as_str()));
         let from = match covering.max_by_key(|other| other.until) {
             Some(other) if other.until >= binding.until => continue,
             Some(other) if other.names == binding.names => Some(other.until),
+            // The reader may not be allowed to see when a broader binding expires.
             Some(_) => Some(FOREVER),
             None => None,
         };
-        by_start.entry(from).or_default().push(verb);
+        verbs_by_start.entry(from).or_default().push(verb);
     }
 
-    let to_change = |(from, verbs): (_, Vec<Verb>)| {
-        let grants_all = |other: &&Binding| {
-            let pattern = other.names.as_str();
-            other.until >= binding.until
-                && binding.names.covers(pattern)
-                && verbs.iter().all(|verb| other.allows(*verb, kind, pattern))
-        };
-        let except: BTreeSet<_> =
-            others.iter().filter(grants_all).map(|other| other.names.clone()).collect();
-        let except = except.into_iter().collect();
+    let changes = verbs_by_start.into_iter().map(|(from, verbs)| {
+        let except = covered_patterns(binding, kind, &verbs, others);
         let names = binding.names.clone();
-        PermissionChange { is_gain, names, kind, verbs, except, from, until: binding.until }
-    };
+        PermissionChange { is_gain: true, names, kind, verbs, except, from, until: binding.until }
+    });
+    changes.collect()
+}
 
-    by_start.into_iter().map(to_change).collect()
+/// Returns the patterns within `binding` on which `others` allow all of `verbs` for as long.
+fn covered_patterns(
+    binding: &Binding,
+    kind: Kind,
+    verbs: &[Verb],
+    others: &[Binding],
+) -> Vec<Names> {
+    let covering = others.iter().filter(|other| {
+        other.until >= binding.until
+            && binding.names.covers(other.names.as_str())
+            && verbs.iter().all(|verb| other.allows(*verb, kind, other.names.as_str()))
+    });
+    covering.map(|other| other.names.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }

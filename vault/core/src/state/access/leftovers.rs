@@ -105,58 +105,56 @@ impl State {
     }
 }
 
+/// Describes a binding, membership, credential or reinstatement that `author` gave to `identity`.
 fn describe_delegation(
     identity: &IdentityName,
     delegation: &Delegation,
     author: &Author,
 ) -> Leftover {
-    let word = quoted(identity);
-    let (key, item, arguments) = match delegation {
-        Delegation::Binding(role, names) => (
-            format!("binding:{identity}:{role}:{names}"),
-            format!("binding of {identity} as {role} over {names}"),
-            format!("revoke {word} {role} {}", quoted(names)),
-        ),
-        Delegation::Reinstatement => (
-            format!("reinstatement:{identity}"),
-            format!("reinstatement of {identity}"),
-            format!("suspend {word}"),
-        ),
-        Delegation::Group(group) => (
-            format!("member:{group}:{identity}"),
-            format!("membership of {identity} in {group}"),
-            format!("group rm {group} {word}"),
-        ),
-        Delegation::Credential(credential) => {
-            let (key, arguments) = match credential {
-                Credential::Token(id) => (format!("token:{id}"), format!("token rm {id}")),
-                Credential::Login(login) => {
-                    let id =
-                        HEXLOWER.encode(digest(&SHA256, login.to_string().as_bytes()).as_ref());
-                    (
-                        format!("login:{identity}:{id:.16}"),
-                        format!("update {word} --rm-login {}", quoted(login)),
-                    )
-                }
-                Credential::Invitation(_) | Credential::Session(_) => {
-                    (format!("invitation:{identity}"), format!("suspend {word}"))
-                }
-            };
-            (key, format!("{credential} of {identity}"), arguments)
+    let key = match delegation {
+        Delegation::Binding(role, names) => format!("binding:{identity}:{role}:{names}"),
+        Delegation::Reinstatement => format!("reinstatement:{identity}"),
+        Delegation::Group(group) => format!("member:{group}:{identity}"),
+        Delegation::Credential(Credential::Token(id)) => format!("token:{id}"),
+        Delegation::Credential(Credential::Login(login)) => {
+            let hash = HEXLOWER.encode(digest(&SHA256, login.to_string().as_bytes()).as_ref());
+            format!("login:{identity}:{hash:.16}")
         }
+        Delegation::Credential(_) => format!("invitation:{identity}"),
     };
+
+    let item = match delegation {
+        Delegation::Binding(role, names) => format!("binding of {identity} as {role} over {names}"),
+        Delegation::Reinstatement => format!("reinstatement of {identity}"),
+        Delegation::Group(group) => format!("membership of {identity} in {group}"),
+        Delegation::Credential(credential) => format!("{credential} of {identity}"),
+    };
+    let description = match &author.credential {
+        Some(token @ Credential::Token(_)) => format!("{item}, by {} with {token}", author.name),
+        Some(_) | None => format!("{item}, by {}", author.name),
+    };
+
     let scope = if let Delegation::Binding(_, names) = delegation { names.as_str() } else { "*" };
     Leftover {
         creation: Creation::Delegation(identity.clone(), delegation.clone()),
         key,
         scope: scope.to_owned(),
-        description: match &author.credential {
-            Some(token @ Credential::Token(_)) => {
-                format!("{item}, by {} with {token}", author.name)
-            }
-            Some(_) | None => format!("{item}, by {}", author.name),
-        },
-        remedy: format!("coffer access {arguments}"),
+        description,
+        remedy: format!("coffer access {}", undo_arguments(identity, delegation)),
         is_frozen: author.is_frozen,
+    }
+}
+
+/// Returns the arguments with which `coffer access` takes a delegation back.
+fn undo_arguments(identity: &IdentityName, delegation: &Delegation) -> String {
+    let identity = quoted(identity);
+    match delegation {
+        Delegation::Binding(role, names) => format!("revoke {identity} {role} {}", quoted(names)),
+        Delegation::Group(group) => format!("group rm {group} {identity}"),
+        Delegation::Credential(Credential::Token(id)) => format!("token rm {id}"),
+        Delegation::Credential(Credential::Login(login)) => {
+            format!("update {identity} --rm-login {}", quoted(login))
+        }
+        Delegation::Reinstatement | Delegation::Credential(_) => format!("suspend {identity}"),
     }
 }

@@ -47,9 +47,14 @@ pub struct FactChange {
     pub reduces_access: bool,
 }
 
-/// A fact that differs between the cluster and the file, with its expiry in the cluster and its
-/// declaration in the file.
-type Difference = (Fact, Option<Timestamp>, Option<Declaration>);
+/// A fact that differs between the cluster and the file.
+struct Difference {
+    fact: Fact,
+    /// Its expiry in the cluster, or `None` if the file adds it.
+    before: Option<Timestamp>,
+    /// Its declaration in the file, or `None` if the file removes it.
+    declaration: Option<Declaration>,
+}
 
 impl State {
     /// Exports the policy, and returns the file's scope and its sorted lines. An empty scope
@@ -65,6 +70,7 @@ impl State {
         }
 
         let mut facts = self.facts(permissions, &scope, now)?;
+        // Someone who logs in through a provider needs a line only to carry settings or access.
         self.omit_oidc_identities(&mut facts, |identity| {
             let mut bindings = self.policy.bindings_of(identity.name.as_str()).iter();
             identity.until != FOREVER
@@ -73,16 +79,18 @@ impl State {
         });
         facts.retain(|fact, _| !fact.issuer().is_some_and(is_preset));
 
-        let with_members: BTreeSet<_> =
-            self.policy.identities().flat_map(|identity| &identity.groups).collect();
-        let exported = facts
-            .iter()
-            .filter(|(fact, _)| !matches!(fact, Fact::Group(name) if with_members.contains(name)));
-        let to_line = |(fact, until): (&Fact, &Timestamp)| {
-            fact.issuer().map_or_else(|| self.format_fact(fact, *until), Issuer::to_line)
-        };
+        // The lines that list a group's members already declare the group.
+        for group in self.policy.identities().flat_map(|identity| &identity.groups) {
+            facts.remove(&Fact::Group(group.clone()));
+        }
 
-        let mut lines: Vec<_> = exported.map(to_line).collect();
+        let mut lines = Vec::new();
+        for (fact, until) in &facts {
+            lines.push(match fact.issuer() {
+                Some(issuer) => issuer.to_line(),
+                None => self.format_fact(fact, *until),
+            });
+        }
         lines.sort();
         Ok((scope, lines))
     }
@@ -97,8 +105,11 @@ impl State {
         mut new_id: impl FnMut() -> ObjectId,
     ) -> Result<Plan, AccessRefusal> {
         let permissions = self.permissions(actor, now);
-        let (differences, mut notes) = self.differences(file, &permissions, now)?;
+        let mut notes = Vec::new();
+        let differences = self.differences(file, &permissions, now, &mut notes)?;
 
+        // Try the steps on a copy. A missing permission does not end the plan, so that the caller
+        // can still review it.
         let mut next = Policy::clone(&self.policy);
         let mut refusal = None;
         let mut changes = Vec::new();
@@ -106,15 +117,16 @@ impl State {
         for difference in &differences {
             let change = self.to_fact_change(difference);
             let step = to_policy_change(difference, new_id());
-            let needs = next.permissions_for_batch_step(&step, now);
-            let missing = || needs.iter().find_map(|need| permissions.require(need).err());
-            refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
+            if refusal.is_none() {
+                let needs = next.permissions_for_batch_step(&step, now);
+                let denial = needs.iter().find_map(|need| permissions.require(need).err());
+                refusal = denial.map(|denial| change.with_location(denial));
+            }
             next.apply_in_batch(&step, now).map_err(|refusal| change.with_location(refusal))?;
 
             // Only someone who may apply the change learns whether the secret exists.
             if refusal.is_none() {
-                let exists = self.require_client_secrets(&step);
-                exists.map_err(|refusal| change.with_location(refusal))?;
+                self.require_client_secrets(&step).map_err(|error| change.with_location(error))?;
             }
 
             changes.push(change);
@@ -126,25 +138,14 @@ impl State {
             return Err(too_large(changes.len()));
         }
 
-        let built_in = IdentityName::built_in();
-        let identities =
-            self.policy.identities().chain(next.identities()).map(|identity| &identity.name);
-        let names: BTreeSet<_> = identities
-            .chain(&built_in)
-            .chain(self.policy.provider_groups())
-            .chain(next.provider_groups())
-            .collect();
-        let effects = self.effects(&next, names, &permissions, now);
+        let names: BTreeSet<_> = holder_names(&self.policy).chain(holder_names(&next)).collect();
+        let effects = self.effects(&next, &names, &permissions, now);
 
-        notes.extend(
-            differences.iter().filter_map(|difference| self.login_warning(difference, &next, now)),
-        );
-        let can_manage = |permissions: &Permissions| {
-            permissions.binding_for_some(Verb::Write, Kind::Access).is_some()
-        };
-        if can_manage(&permissions)
-            && !can_manage(&Self { policy: Arc::new(next), ..self.clone() }.permissions(actor, now))
-        {
+        for difference in &differences {
+            notes.extend(self.login_warning(difference, &next, now));
+        }
+        let after = Self { policy: Arc::new(next), ..self.clone() };
+        if manages_access(&permissions) && !manages_access(&after.permissions(actor, now)) {
             notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
         }
 
@@ -166,14 +167,15 @@ impl State {
         }
     }
 
-    /// Compares the file with the policy. Removals come first, so that a name or key is freed
-    /// before it is reused.
+    /// Compares the file with the policy, and adds any warnings to `notes`. Removals come first, so
+    /// that a name or key is freed before it is reused.
     fn differences(
         &self,
         file: &PolicyFile,
         permissions: &Permissions,
         now: Timestamp,
-    ) -> Result<(Vec<Difference>, Vec<String>), AccessRefusal> {
+        notes: &mut Vec<String>,
+    ) -> Result<Vec<Difference>, AccessRefusal> {
         let mut present = self.facts(permissions, &file.scope, now)?;
         let mut desired = file.facts.clone();
         if desired.is_empty() && file.scope.is_empty() && !present.is_empty() {
@@ -186,48 +188,50 @@ impl State {
             desired.contains_key(&Fact::Identity(identity.name.clone()))
         });
         for user in &file.users {
-            desired.insert(
-                self.resolve_user_line(user, &present)?,
-                Declaration { line: user.line, until: FOREVER },
-            );
+            let fact = self.resolve_user_line(user, &present)?;
+            desired.insert(fact, Declaration { line: user.line, until: FOREVER });
         }
 
-        // An issuer whose settings differ is replaced in one step, since it may be in use.
+        // Never remove a built-in issuer, or one whose settings differ. The latter may be in use,
+        // so it is replaced in one step.
         let declared: BTreeSet<_> =
             desired.keys().filter_map(Fact::issuer).map(|issuer| &issuer.name).collect();
-        present.retain(|fact, _| {
-            fact.issuer().is_none_or(|issuer| {
-                desired.contains_key(fact) || !declared.contains(&issuer.name) && !is_preset(issuer)
-            })
+        present.retain(|fact, _| match fact.issuer() {
+            Some(issuer) if declared.contains(&issuer.name) || is_preset(issuer) => {
+                desired.contains_key(fact)
+            }
+            Some(_) | None => true,
         });
 
+        // Whatever remains in `present` after this loop is missing from the file.
         let mut additions = Vec::new();
-        let mut notes = Vec::new();
         for (fact, declaration) in desired {
             // Times in a file have a resolution of one second.
             if present.get(&fact).is_some_and(|until| until.secs() == declaration.until.secs()) {
                 present.remove(&fact);
             } else if declaration.until <= now && matches!(fact, Fact::Grant(..)) {
-                notes.push(format!(
-                    "The grant on line {} has expired and can be deleted.",
-                    declaration.line
-                ));
+                let line = declaration.line;
+                notes.push(format!("The grant on line {line} has expired and can be deleted."));
             } else {
                 let before = present.remove(&fact);
-                additions.push((fact, before, Some(declaration)));
+                additions.push(Difference { fact, before, declaration: Some(declaration) });
             }
         }
 
         notes.truncate(LINE_NOTES_MAX);
         notes.extend(present.keys().filter_map(|fact| self.token_warning(fact)));
 
-        let removals = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
+        // Reverse the order, so that a fact is removed before those that it depends on.
+        let removals = present.into_iter().rev().map(|(fact, until)| Difference {
+            fact,
+            before: Some(until),
+            declaration: None,
+        });
         let differences: Vec<_> = removals.chain(additions).collect();
         if differences.len() > PLAN_CHANGES_MAX {
-            Err(too_large(differences.len()))
-        } else {
-            Ok((differences, notes))
+            return Err(too_large(differences.len()));
         }
+        Ok(differences)
     }
 
     /// Removes the identities that only log in through an OIDC provider from `facts`, so that the
@@ -253,21 +257,17 @@ impl State {
 
     /// Returns a warning for a login that is added to an existing identity, or for an issuer that
     /// changes while it is in use. No permissions change, but others may gain all of them.
-    fn login_warning(
-        &self,
-        (fact, _, declaration): &Difference,
-        next: &Policy,
-        now: Timestamp,
-    ) -> Option<String> {
-        if let Some((issuer, declaration)) = fact.issuer().zip(*declaration) {
-            let users = self.policy.names_of_issuer(&issuer.name).len();
+    fn login_warning(&self, change: &Difference, next: &Policy, now: Timestamp) -> Option<String> {
+        let line = change.declaration?.line;
+        if let Some(Issuer { name, .. }) = change.fact.issuer() {
+            let users = self.policy.names_of_issuer(name).len();
             return (users > 0).then(|| format!(
-                "Line {} changes who can log in through {}, which {users} identities or groups use.",
-                declaration.line, issuer.name
+                "Line {line} changes who can log in through {name}, which {users} identities or groups use."
             ));
         }
 
-        let (Fact::Login(name, _), Some(declaration)) = (fact, declaration) else { return None };
+        let Fact::Login(name, _) = &change.fact else { return None };
+        // A new identity has no access yet that a login could take over.
         self.policy.identity(name.as_str())?;
 
         let permissions = next.permissions_of_name(name, now);
@@ -275,14 +275,12 @@ impl State {
             .bindings()
             .map(|binding| format!("{} over {}", binding.role, binding.names))
             .collect();
-        let rest = roles.split_off(roles.len().min(ROLES_NAMED)).len();
-        roles.extend((rest > 0).then(|| format!("and {rest} more")));
+        if roles.len() > ROLES_NAMED {
+            let omitted = roles.split_off(ROLES_NAMED).len();
+            roles.push(format!("and {omitted} more"));
+        }
         let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
-
-        Some(format!(
-            "Anyone with the login on line {} can act as {name}: {roles}.",
-            declaration.line
-        ))
+        Some(format!("Anyone with the login on line {line} can act as {name}: {roles}."))
     }
 
     /// Warns that removing an identity also revokes its tokens, which do not appear in the file.
@@ -315,7 +313,8 @@ impl State {
         Ok(fact)
     }
 
-    /// Returns the current policy within a scope as a set of facts, each with its expiry.
+    /// Returns the current policy within a scope as a set of facts, each with its expiry. An empty
+    /// scope stands for the whole cluster.
     fn facts(
         &self,
         permissions: &Permissions,
@@ -323,27 +322,19 @@ impl State {
         now: Timestamp,
     ) -> Result<BTreeMap<Fact, Timestamp>, AccessRefusal> {
         for names in scope {
-            permissions.require(&RequiredPermission::new(
-                Verb::See,
-                Kind::Access,
-                names.as_str(),
-            ))?;
+            let need = RequiredPermission::new(Verb::See, Kind::Access, names.as_str());
+            permissions.require(&need)?;
         }
 
-        let is_in_scope = |binding: &&Binding| {
-            scope.is_empty() || scope.iter().any(|names| names.covers(binding.names.as_str()))
-        };
-        let bindings = self
-            .policy
-            .bindings()
-            .filter(|binding| now < binding.until)
-            .filter(is_in_scope)
-            .cloned();
-        let mut facts: BTreeMap<_, _> = bindings
-            .map(|binding| {
-                (Fact::Grant(binding.identity, binding.role, binding.names), binding.until)
-            })
-            .collect();
+        let mut facts = BTreeMap::new();
+        for Binding { identity, role, names, until } in self.policy.bindings() {
+            let is_in_scope =
+                scope.is_empty() || scope.iter().any(|outer| outer.covers(names.as_str()));
+            if is_in_scope && now < *until {
+                facts.insert(Fact::Grant(identity.clone(), *role, names.clone()), *until);
+            }
+        }
+        // A file with a scope has only bindings. Everything else belongs to the whole cluster.
         if !scope.is_empty() {
             return Ok(facts);
         }
@@ -356,20 +347,20 @@ impl State {
         facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));
 
         for identity in self.policy.identities() {
-            let name = || identity.name.clone();
-            facts.insert(Fact::Identity(name()), identity.until);
-            let groups = identity
-                .groups
-                .iter()
-                .map(|group| Fact::Member { group: group.clone(), member: name() });
-            let logins = identity.logins.iter().map(|login| Fact::Login(name(), login.clone()));
-            facts.extend(groups.chain(logins).map(|fact| (fact, FOREVER)));
+            let name = &identity.name;
+            facts.insert(Fact::Identity(name.clone()), identity.until);
+            for group in &identity.groups {
+                facts.insert(Fact::Member { group: group.clone(), member: name.clone() }, FOREVER);
+            }
+            for login in &identity.logins {
+                facts.insert(Fact::Login(name.clone(), login.clone()), FOREVER);
+            }
         }
 
         Ok(facts)
     }
 
-    fn to_fact_change(&self, (fact, before, declaration): &Difference) -> FactChange {
+    fn to_fact_change(&self, Difference { fact, before, declaration }: &Difference) -> FactChange {
         let replaced = fact.issuer().and_then(|issuer| self.policy.issuer(&issuer.name));
         FactChange {
             before: (replaced.map(ToString::to_string))
@@ -423,38 +414,55 @@ impl FactChange {
     }
 }
 
-fn to_policy_change((fact, _, declaration): &Difference, id: ObjectId) -> PolicyChange {
-    let until = declaration.map_or(FOREVER, |declaration| declaration.until);
-    let is_declared = declaration.is_some();
-    let identity = |name| IdentityChange::new(name, id);
-    let step = |change| PolicyChange::Identity(Box::new(change));
-    let group = |name, add, remove| PolicyChange::Group { name, add, remove };
+/// Returns the step that resolves a difference. `new_id` is used if the step creates an identity.
+fn to_policy_change(difference: &Difference, new_id: ObjectId) -> PolicyChange {
+    let is_declared = difference.declaration.is_some();
+    let until = difference.declaration.map_or(FOREVER, |declaration| declaration.until);
 
-    match (fact.clone(), is_declared) {
-        (Fact::Issuer(IssuerFact(issuer)), true) => PolicyChange::SetIssuer(issuer),
-        (Fact::Issuer(IssuerFact(issuer)), false) => {
-            PolicyChange::RemoveIssuer { name: issuer.name.clone(), force: false }
+    let change = match difference.fact.clone() {
+        Fact::Issuer(IssuerFact(issuer)) if is_declared => return PolicyChange::SetIssuer(issuer),
+        Fact::Issuer(IssuerFact(issuer)) => {
+            return PolicyChange::RemoveIssuer { name: issuer.name.clone(), force: false };
         }
-        (Fact::Identity(name), true) => {
-            step(IdentityChange { until: Some(until), ..identity(name) })
+        Fact::Grant(identity, role, names) => {
+            let binding = Binding { identity, role, names, until };
+            return if is_declared {
+                PolicyChange::Grant(binding)
+            } else {
+                PolicyChange::Revoke(binding)
+            };
         }
-        (Fact::Group(name), true) => group(name, Vec::new(), Vec::new()),
-        (Fact::Identity(name) | Fact::Group(name), false) => PolicyChange::Remove(name),
-        (Fact::Member { group: name, member }, true) => group(name, vec![member], Vec::new()),
-        (Fact::Member { group: name, member }, false) => group(name, Vec::new(), vec![member]),
-        (Fact::Login(name, login), true) => {
-            step(IdentityChange { add_login: Some(login), ..identity(name) })
+        Fact::Group(name) if is_declared => {
+            return PolicyChange::Group { name, add: Vec::new(), remove: Vec::new() };
         }
-        (Fact::Login(name, login), false) => {
-            step(IdentityChange { remove_login: Some(login), ..identity(name) })
+        Fact::Member { group, member } if is_declared => {
+            return PolicyChange::Group { name: group, add: vec![member], remove: Vec::new() };
         }
-        (Fact::Grant(identity_name, role, names), true) => {
-            PolicyChange::Grant(Binding { identity: identity_name, role, names, until })
+        Fact::Member { group, member } => {
+            return PolicyChange::Group { name: group, add: Vec::new(), remove: vec![member] };
         }
-        (Fact::Grant(identity_name, role, names), false) => {
-            PolicyChange::Revoke(Binding { identity: identity_name, role, names, until })
+        Fact::Identity(name) if is_declared => {
+            IdentityChange { until: Some(until), ..IdentityChange::new(name, new_id) }
         }
-    }
+        Fact::Identity(name) | Fact::Group(name) => return PolicyChange::Remove(name),
+        Fact::Login(name, login) if is_declared => {
+            IdentityChange { add_login: Some(login), ..IdentityChange::new(name, new_id) }
+        }
+        Fact::Login(name, login) => {
+            IdentityChange { remove_login: Some(login), ..IdentityChange::new(name, new_id) }
+        }
+    };
+    PolicyChange::Identity(Box::new(change))
+}
+
+/// Returns the identities, and the groups whose members the policy does not list.
+fn holder_names(policy: &Policy) -> impl Iterator<Item = IdentityName> {
+    let identities = policy.identities().map(|identity| &identity.name);
+    identities.chain(policy.provider_groups()).cloned().chain(IdentityName::built_in())
+}
+
+fn manages_access(permissions: &Permissions) -> bool {
+    permissions.binding_for_some(Verb::Write, Kind::Access).is_some()
 }
 
 /// Returns whether an issuer is built in and unchanged, so that no file needs to declare it.

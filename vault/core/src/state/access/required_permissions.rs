@@ -71,7 +71,7 @@ impl State {
                 self.needs_to_switch(*class, versions.iter().map(|version| version.id))
             }
             SecretAction::Activate(class, targets, _) => {
-                self.needs_to_switch(*class, targets.iter().map(|target| target.0))
+                self.needs_to_switch(*class, targets.iter().map(|(id, _)| *id))
             }
             SecretAction::Rollback(class, ids, _) => {
                 self.needs_to_switch(*class, ids.iter().copied())
@@ -101,6 +101,7 @@ impl State {
                 .iter()
                 .flat_map(|step| self.required_permissions(step, self.clock))
                 .collect(),
+            // Only the leader decides how a canary ends.
             SecretAction::EndCanary(_) => on_cluster(),
         }
     }
@@ -118,15 +119,12 @@ impl State {
     fn permissions_for_service_action(&self, action: &ServiceAction) -> Vec<RequiredPermission> {
         match action {
             ServiceAction::Create(_, spec) => {
-                let service_permission =
-                    RequiredPermission::new(Verb::Write, Kind::Service, spec.name.as_str());
-                let grants = on_grants(Verb::Use, &spec.task.grants).chain(on_certificates(spec));
-                [service_permission]
-                    .into_iter()
-                    .chain(on_folders(spec))
-                    .chain(grants)
-                    .chain(on_networks(&[], &spec.task))
-                    .collect()
+                let name = spec.name.as_str();
+                let mut needs = vec![RequiredPermission::new(Verb::Write, Kind::Service, name)];
+                // The service's creator can read whatever the service is given.
+                needs.extend(on_folders(spec).chain(on_grants(Verb::Use, &spec.task.grants)));
+                needs.extend(on_certificates(spec).chain(on_networks(&[], &spec.task)));
+                needs
             }
             ServiceAction::Update(update) => {
                 self.permissions_to_change_service(update.id, |_| Some(&update.spec))
@@ -138,6 +136,7 @@ impl State {
                 self.services.get(id.object()).map(|service| on_service(Verb::Remove, service)),
             ),
             ServiceAction::Registration(action) => self.needs_of_registration(action),
+            // The cluster proposes these itself.
             ServiceAction::ChangeTasks(_)
             | ServiceAction::ReportTasks(..)
             | ServiceAction::ReportHolders(_) => on_cluster(),
@@ -175,10 +174,9 @@ impl State {
         let templates: BTreeSet<_> =
             objects.iter().filter(|object| object.is_template).map(|object| object.id).collect();
         for service in self.services.iter().take_while(|_| !templates.is_empty()) {
-            for spec in self.specs_in_use(service) {
-                if !spec.grants.iter().any(|grant| templates.contains(&grant.object)) {
-                    continue;
-                }
+            let mut specs = self.specs_in_use(service);
+            specs.retain(|spec| spec.grants.iter().any(|grant| templates.contains(&grant.object)));
+            for spec in specs {
                 let required = on_grants(Verb::Use, &spec.grants)
                     .chain(on_folders(&service.spec))
                     .chain([on_service(Verb::Read, service)]);
@@ -198,33 +196,34 @@ impl State {
     ) -> Vec<RequiredPermission> {
         let Some(service) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, service)];
-        if let Some(next) = next(service)
-            .filter(|next| next.is_volume() || !is_scaled_or_restarted(&service.spec, next))
-        {
-            let before = &service.spec.task.grants;
-            let after = &next.task.grants;
-            #[cfg(any(test, feature = "planted"))]
-            if planted::on(Bug::UseCheckedOnlyForNewGrants) {
-                let new: Vec<_> =
-                    after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
-                return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
-            }
-
-            needs.extend(on_folders(next).chain(on_grants(Verb::Use, after)));
-            // With the ID, a refusal does not name a secret that is hidden in a volume.
-            needs.extend(on_grants(Verb::Use, before).zip(before).map(|(need, grant)| {
-                RequiredPermission { id: service.spec.is_volume().then_some(grant.object), ..need }
-            }));
-            needs.extend(on_certificates(next).chain(on_certificates(&service.spec)));
-
-            // Other containers can reach this one by its hostname, so changing the hostname
-            // requires the same permissions as joining its networks again.
-            let is_renamed =
-                next.task.hostname.is_some() && next.task.hostname != service.spec.task.hostname;
-            let existing = if is_renamed { &[] } else { service.spec.task.networks() };
-            needs.extend(on_networks(existing, &next.task));
+        let Some(next) = next(service) else { return needs };
+        // Scaling or restarting a service gives the caller no control over what it runs.
+        if !next.is_volume() && is_scaled_or_restarted(&service.spec, next) {
+            return needs;
         }
 
+        let before = &service.spec.task.grants;
+        let after = &next.task.grants;
+        #[cfg(any(test, feature = "planted"))]
+        if planted::on(Bug::UseCheckedOnlyForNewGrants) {
+            let new: Vec<_> =
+                after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
+            return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
+        }
+
+        needs.extend(on_folders(next).chain(on_grants(Verb::Use, after)));
+        // With the ID, a refusal does not name a secret that is hidden in a volume.
+        needs.extend(on_grants(Verb::Use, before).zip(before).map(|(need, grant)| {
+            RequiredPermission { id: service.spec.is_volume().then_some(grant.object), ..need }
+        }));
+        needs.extend(on_certificates(next).chain(on_certificates(&service.spec)));
+
+        // Other containers can reach this one by its hostname, so changing the hostname
+        // requires the same permissions as joining its networks again.
+        let is_renamed =
+            next.task.hostname.is_some() && next.task.hostname != service.spec.task.hostname;
+        let existing = if is_renamed { &[] } else { service.spec.task.networks() };
+        needs.extend(on_networks(existing, &next.task));
         needs
     }
 }

@@ -13,12 +13,17 @@ use crate::id::ObjectId;
 use crate::state::State;
 use crate::time::Timestamp;
 
+/// The result of a client's change.
+pub struct AcmeUpdate {
+    pub(super) next: Acme,
+    /// The external key of the client's account.
+    pub key: Arc<ExternalKey>,
+    pub reply: AcmeReply,
+}
+
 impl State {
-    /// Returns ACME's state after a change, the account's external key, and the client's response.
-    pub fn acme_after(
-        &self,
-        change: &ClientChange,
-    ) -> Result<(Acme, Arc<ExternalKey>, AcmeReply), Problem> {
+    /// Computes the result of a change, without applying it.
+    pub fn acme_after(&self, change: &ClientChange) -> Result<AcmeUpdate, Problem> {
         let trusted = self.trusted_time(change.at);
         match self.acme_after_sweep(change, trusted) {
             // Expired accounts and orders give way at a limit, even during a hold.
@@ -29,25 +34,24 @@ impl State {
         }
     }
 
+    /// Like `acme_after`, but first drops the accounts and orders that had expired by `expired_by`.
     fn acme_after_sweep(
         &self,
         change: &ClientChange,
         expired_by: Timestamp,
-    ) -> Result<(Acme, Arc<ExternalKey>, AcmeReply), Problem> {
+    ) -> Result<AcmeUpdate, Problem> {
         let mut next = Acme::clone(&self.acme);
         let now = change.at;
         next.sweep(expired_by.secs());
 
         if let ClientStep::Register { external_key, key, contacts } = &change.step {
-            let is_open =
-                |key: &&Arc<ExternalKey>| self.acme_key_status(key, now) == KeyStatus::Open;
-            let binding_key =
-                self.acme.key(*external_key).filter(is_open).ok_or_else(Problem::bad_binding)?;
+            let binding_key = self.acme.key(*external_key).ok_or_else(Problem::bad_binding)?;
+            if self.acme_key_status(binding_key, now) != KeyStatus::Open {
+                return Err(Problem::bad_binding());
+            }
 
-            next.put_key(ExternalKey {
-                uses: binding_key.uses.saturating_add(1),
-                ..ExternalKey::clone(binding_key)
-            });
+            let uses = binding_key.uses.saturating_add(1);
+            next.put_key(ExternalKey { uses, ..ExternalKey::clone(binding_key) });
             next.put_account(Account {
                 id: change.account,
                 external_key: binding_key.id,
@@ -59,15 +63,17 @@ impl State {
             next.require_within_quotas(change.account)?;
         }
 
-        let account =
-            next.account(change.account).filter(|account| account.key.digest() == change.signer);
-        let account = Account::clone(account.ok_or_else(no_account)?);
+        // The account may have changed its key since the manager verified the signature.
+        let account = Account::clone(next.account(change.account).ok_or_else(no_account)?);
+        if account.key.digest() != change.signer {
+            return Err(no_account());
+        }
         let key = self.acme_key_of(&account, now)?;
 
-        Arc::make_mut(next.spent.entry(key.id).or_default())
-            .spend(change.nonce, self.time.hold.is_some())?;
+        let spent_nonces = Arc::make_mut(next.spent.entry(key.id).or_default());
+        spent_nonces.spend(change.nonce, self.time.hold.is_some())?;
         let reply = self.apply_client_step(&mut next, account, &change.step, now)?;
-        Ok((next, key, reply))
+        Ok(AcmeUpdate { next, key, reply })
     }
 
     /// Returns an account's external key, provided that the account may make requests.
@@ -92,6 +98,7 @@ impl State {
         })
     }
 
+    /// Applies a step to `next` on behalf of an authenticated account, and returns the response.
     fn apply_client_step(
         &self,
         next: &mut Acme,
@@ -100,11 +107,13 @@ impl State {
         now: Timestamp,
     ) -> Result<AcmeReply, Problem> {
         match step {
+            // The caller has already created the account.
             ClientStep::Register { .. } => {}
             ClientStep::SetContacts(contacts) => account.contacts.clone_from(contacts),
             ClientStep::Deactivate => account.is_deactivated = true,
             ClientStep::ChangeKey(key) => account.key = require_unused_key(next, key)?,
             ClientStep::Order(id, contents) => {
+                // Refuse the order now if it could never be finalized.
                 self.acme_request(&account, contents, now)?;
                 return add_order(next, account.id, *id, contents, now.secs());
             }
@@ -116,9 +125,13 @@ impl State {
             ClientStep::Finalize { order, record, chain } => {
                 let mut order = Arc::unwrap_or_clone(next.order(account.id, *order, now.secs())?);
                 self.require_matches_order(&account, &order, record, now)?;
+
+                // The account must outlive its certificate, so that it can renew it.
                 let expiry_secs = record.expiry_secs.saturating_add(IDLE_ACCOUNT_SECS);
                 account.expiry_secs = account.expiry_secs.max(expiry_secs);
                 next.put_account(account);
+
+                // Keep the order only until the client has had time to download the chain.
                 order.chain = Some(chain.clone());
                 order.expiry_secs = now.secs().saturating_add(DOWNLOAD_SECS);
                 return Ok(AcmeReply::Order(next.put_order(order)));

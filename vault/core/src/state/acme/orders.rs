@@ -30,14 +30,10 @@ impl State {
     ) -> Result<CertificateRequest, Problem> {
         let key = self.acme_key_of(account, now)?;
         let name = &key.spec.profile;
-        let profile = match self.workload.profile(name) {
-            Ok(profile) if order.profile.as_ref().is_none_or(|requested| requested == name) => {
-                profile
-            }
-            _ => {
-                let detail = format!("this account can only use profile {name}");
-                return Err(ProblemKind::InvalidProfile.with_detail(detail));
-            }
+        let is_allowed = order.profile.as_ref().is_none_or(|requested| requested == name);
+        let Some(profile) = self.workload.profile(name).ok().filter(|_| is_allowed) else {
+            let detail = format!("this account can only use profile {name}");
+            return Err(ProblemKind::InvalidProfile.with_detail(detail));
         };
 
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
@@ -47,12 +43,12 @@ impl State {
             .check_request(&request)
             .map_err(|refusal| ProblemKind::RejectedIdentifier.with_detail(refusal.text))?;
 
+        // Check the lifetime separately, because ACME reports it as a different kind of problem.
         if let Some(end_secs) = order.not_after_secs {
             request.ttl_secs = Some(end_secs.saturating_sub(now.secs()));
-            let invalid = |refusal| {
+            profile.check_request(&request).map_err(|refusal| {
                 ProblemKind::Malformed.with_detail(format!("invalid notAfter: {refusal}"))
-            };
-            profile.check_request(&request).map_err(invalid)?;
+            })?;
         }
 
         if let Some(id) = &order.replaces {
@@ -147,6 +143,7 @@ fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Na
                 names.push(name);
                 continue;
             }
+            // The order is refused anyway, and the error is long enough.
             _ if subproblems.len() == NAMES_SHOWN => break,
             Ok(_) => ProblemKind::RejectedIdentifier.with_detail(format!(
                 "the external account key allows only {}",
@@ -157,6 +154,7 @@ fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Na
         subproblems.push((identifier.clone(), problem));
     }
 
+    // Repeat the first problem in the summary, for clients that do not show subproblems.
     let Some((Identifier { value, .. }, first)) = subproblems.first() else { return Ok(names) };
     let summary =
         first.kind.with_detail(format!("cannot issue a certificate for {value}: {first}"));

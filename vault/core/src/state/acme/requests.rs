@@ -112,6 +112,7 @@ impl State {
         Ok(AcmePlan::Register(step, binding.to_compact()))
     }
 
+    /// Plans a request that an existing account has signed with its ID (`kid`).
     fn plan_for_account(
         &self,
         account: &Arc<Account>,
@@ -125,10 +126,12 @@ impl State {
             let id = ObjectId::parse(id).map_err(|_| Problem::not_found())?;
             self.acme.order(account.id, id, now.secs())
         };
-        let malformed = |detail| Err(ProblemKind::Malformed.with_detail(detail));
 
         Ok(match operation {
-            Operation::NewAccount { .. } => return malformed("this request must contain 'jwk'"),
+            Operation::NewAccount { .. } => {
+                return Err(ProblemKind::Malformed.with_detail("this request must contain 'jwk'"));
+            }
+            // Do not reveal whether another account exists.
             Operation::Account { id, .. } | Operation::Orders { account: id }
                 if id != account.id.as_str() =>
             {
@@ -141,9 +144,8 @@ impl State {
             Operation::Account { .. } => Reply(AcmeReply::Account(Arc::clone(account))),
             Operation::ChangeKey { account: id, old, new } => {
                 if id != account.id.as_str() || old != account.key {
-                    return malformed(
-                        "'account' and 'oldKey' must be those of the outer signature",
-                    );
+                    let detail = "'account' and 'oldKey' must be those of the outer signature";
+                    return Err(ProblemKind::Malformed.with_detail(detail));
                 }
                 Change(ClientStep::ChangeKey(new))
             }
@@ -156,12 +158,13 @@ impl State {
             Operation::Order(id) => Reply(AcmeReply::Order(find_order(id)?)),
             Operation::Authorization { order, position, deactivates } => {
                 let order = find_order(order)?;
-                match order.contents.identifiers.get(usize::from(position)) {
-                    None => return Err(Problem::not_found()),
-                    Some(_) if deactivates => {
-                        Change(ClientStep::DeactivateAuthorization(order.id, position))
-                    }
-                    Some(_) => Reply(AcmeReply::Authorization(order, position)),
+                if usize::from(position) >= order.contents.identifiers.len() {
+                    return Err(Problem::not_found());
+                }
+                if deactivates {
+                    Change(ClientStep::DeactivateAuthorization(order.id, position))
+                } else {
+                    Reply(AcmeReply::Authorization(order, position))
                 }
             }
             Operation::Finalize { order, csr } => {

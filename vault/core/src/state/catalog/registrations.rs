@@ -31,7 +31,7 @@ impl State {
 
     /// Rejects a registration that conflicts with the state or exceeds a limit.
     pub fn require_registrable(&self, new: &Registration) -> Result<(), AccessRefusal> {
-        let registrations = &self.registrations;
+        // A registration outlasts its owner's session, so the groups of that session do not count.
         let name = new.spec.service.as_str();
         let purpose = "register with a permission that it has only through an OIDC provider's group. Grant the role to the identity itself";
         new.owner
@@ -43,23 +43,26 @@ impl State {
             return Err(RefusalKind::Invalid.with_message(text));
         }
 
-        let replaced = registrations.replaced_by(new).map(|old| old.serial);
-        let retained = registrations
-            .of_owner(new.owner.id)
-            .filter(|instance| Some(instance.serial) != replaced);
-        let owned: Vec<&Registration> = retained.map(Arc::as_ref).chain([new]).collect();
+        // Check the owner's instances as they would be after the registration.
+        let replaced = self.registrations.replaced_by(new).map(|old| old.serial);
+        let mut owned: Vec<_> =
+            self.registrations.of_owner(new.owner.id).map(Arc::as_ref).collect();
+        owned.retain(|instance| Some(instance.serial) != replaced);
+        owned.push(new);
 
         let on_agent = owned.iter().filter(|instance| instance.agent == new.agent);
         let mut ids = BTreeSet::new();
-        if let Some(check) =
-            on_agent.flat_map(|instance| &instance.spec.checks).find(|check| !ids.insert(&check.id))
-        {
-            let text = format!("check ID {:?} is already in use: choose another CheckID", check.id);
-            return Err(RefusalKind::Invalid.with_message(text));
+        for check in on_agent.flat_map(|instance| &instance.spec.checks) {
+            if !ids.insert(&check.id) {
+                let text =
+                    format!("check ID {:?} is already in use: choose another CheckID", check.id);
+                return Err(RefusalKind::Invalid.with_message(text));
+            }
         }
 
         let checks = owned.iter().map(|instance| instance.spec.checks.len()).sum();
-        let total = registrations.len().saturating_add(replaced.is_none().into());
+        let added = usize::from(replaced.is_none());
+        let total = self.registrations.len().saturating_add(added);
         for (count, max, noun) in [
             (owned.len(), INSTANCES_PER_IDENTITY_MAX, "instances per identity"),
             (checks, CHECKS_PER_IDENTITY_MAX, "checks per identity"),

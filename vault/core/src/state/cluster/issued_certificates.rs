@@ -122,39 +122,35 @@ impl IssuedCertificates {
         self.revoked.insert(serial, revoked);
     }
 
-    /// Revokes a node's unexpired certificates, optionally only those for one role.
-    /// Only those that had expired by the `trusted` time count as expired.
+    /// Revokes a node's certificates, optionally only those for one role. Those that had expired by
+    /// the `trusted` time are skipped.
     fn revoke(&mut self, now: Timestamp, trusted: Timestamp, node: &Node, role: Option<Role>) {
-        let trusted_secs = trusted.secs();
         let role = role.map(|role| match role {
             Role::Worker => leaf::Role::Worker,
             Role::Manager => leaf::Role::Manager,
         });
-        let is_affected = |summary: &CertificateSummary| match &summary.subject {
-            Subject::Node { id, role: certified_role } => {
-                id == node.id.as_str() && role.is_none_or(|role| role == *certified_role)
-            }
-            Subject::Authority | Subject::Unread => false,
-        };
 
         // Also check the certificate in the node's record, because its entry may already have been
         // dropped from the log of issued certificates.
         let last = CertificateSummary::from_pem(&node.certificate);
-        let summaries = self.kept.values().map(|record| &record.summary).chain([&last]);
-        let affected = summaries
-            .filter(|summary| is_affected(summary) && summary.not_after_secs > trusted_secs);
-        let to_revoke: Vec<_> =
-            affected.map(|summary| (summary.serial.clone(), summary.not_after_secs)).collect();
-        for (serial, expiry_secs) in to_revoke {
-            self.revoked.entry(serial).or_insert(Revoked { at_secs: now.secs(), expiry_secs });
+        for summary in self.kept.values().map(|record| &record.summary).chain([&last]) {
+            let Subject::Node { id, role: certified } = &summary.subject else { continue };
+            let is_match = id == node.id.as_str() && role.is_none_or(|role| role == *certified);
+            if is_match && summary.not_after_secs > trusted.secs() {
+                let revoked = Revoked { at_secs: now.secs(), expiry_secs: summary.not_after_secs };
+                self.revoked.entry(summary.serial.clone()).or_insert(revoked);
+            }
         }
+        self.prune_revoked(trusted);
+    }
 
-        let is_stale = |revoked: &Revoked| {
-            revoked.expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= trusted_secs
-        };
-        let stale = self.revoked.iter().filter(|(_, revoked)| is_stale(revoked));
-        for serial in stale.map(|(serial, _)| serial.clone()).collect::<Vec<_>>() {
-            self.revoked.remove(&serial);
+    /// Forgets the revoked certificates that expired long ago. If too many remain, also forgets
+    /// those that expire first.
+    fn prune_revoked(&mut self, trusted: Timestamp) {
+        for (serial, revoked) in &self.revoked.clone() {
+            if revoked.expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= trusted.secs() {
+                self.revoked.remove(serial);
+            }
         }
 
         while self.revoked.len() > REVOKED_KEPT {

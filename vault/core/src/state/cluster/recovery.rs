@@ -28,7 +28,8 @@ impl State {
     }
 
     /// Returns the state of a restored cluster, in which the backup's nodes are dormant. `node`
-    /// takes over the labels and volumes of the manager that `replaces` names, or of the only node.
+    /// takes over the labels and volumes of the manager that `replaces` names or, if that is empty,
+    /// of the backup's only node.
     pub fn into_restored(
         mut self,
         mut node: Node,
@@ -36,11 +37,13 @@ impl State {
         replaces: &str,
     ) -> Result<Self, Refusal> {
         let replaced = match replaces {
-            "" => self.nodes().next().filter(|_| self.nodes.len() == 1).cloned(),
+            "" if self.nodes.len() == 1 => self.nodes().next().cloned(),
+            "" => None,
             reference => Some(Arc::clone(self.find_node(reference)?)),
         };
 
-        // A Docker Engine cannot claim a record.
+        // A Docker Engine cannot claim a record. Workers that have not returned since an earlier
+        // restore stay dormant.
         let records = self.nodes().map(AsRef::as_ref).filter(|node| node.engine.is_none());
         let records = records.chain(self.restore.dormant_workers());
         let nodes = records.map(|node| (node.id, RestoredNode::dormant(node))).collect();
@@ -61,11 +64,13 @@ impl State {
             self.move_volumes(replaced.id, id);
         }
 
+        // Pause the backup schedule and the ACME keys until an operator resumes them.
         if let Some(cluster) = &mut self.cluster {
             Arc::make_mut(cluster).backups.restore_on(id);
         }
         self.block_acme_keys(KeyBlock::Restored, |_| true);
 
+        // This drops all volume reports, so the new node's is set afterward.
         let mut state = self.into_single_node(node);
         state.volume_reports.set(id, report);
         Ok(state)
@@ -204,28 +209,11 @@ impl State {
     /// are kept but their tasks are dropped, except for the finished tasks of jobs.
     #[must_use]
     pub(crate) fn into_single_node(mut self, node: Node) -> Self {
-        let others: Vec<_> = self.nodes.values().cloned().collect();
-        for other in others {
-            if other.id != node.id {
-                self.revoke_certificates(self.clock, other.id, None);
-                self.track_removal(&other, false);
-            }
-            self.removed.insert(other.id, other.certificate_expiry_secs);
-        }
-
-        self.record_issued(self.clock, &node.certificate);
-        let meta =
-            Meta { version_index: self.index, created_at: self.clock, updated_at: self.clock };
-        self.removed.remove(&node.id);
-
-        self.nodes = NodeTable::default();
-        self.volume_reports = VolumeReports::default();
+        self.replace_nodes(node);
         self.workload_mut().holdings.clear();
         self.reset_webhook();
-        self.nodes.insert(Node { meta, ..node });
-        self.nodes.take_catalog_change();
-        self.catalog_index = self.index;
 
+        // Without its finished tasks, a job would run again.
         let before = std::mem::take(&mut self.tasks);
         let jobs = self.services.iter().filter(|service| service.spec.is_job());
         let tasks = jobs.flat_map(|job| before.of_service(job.id));
@@ -233,6 +221,7 @@ impl State {
             self.tasks.insert(Task::clone(task));
         }
 
+        // A restore drill must not change the passwords on live servers.
         let scheduled: Vec<_> =
             self.scheduled_secrets().map(|secret| Secret::clone(secret)).collect();
         for mut secret in scheduled {
@@ -251,10 +240,28 @@ impl State {
 
         self.track_restore();
         self.sweep_links();
-
-        self.workload_index = self.index;
-        self.catalog_index = self.index;
-        self.delivery_index = self.index;
+        self.wake_watchers();
         self
+    }
+
+    /// Makes `node` the only node, and revokes the certificates of all others.
+    fn replace_nodes(&mut self, node: Node) {
+        for other in self.nodes.clone().values() {
+            if other.id != node.id {
+                self.revoke_certificates(self.clock, other.id, None);
+                self.track_removal(other, false);
+            }
+            self.removed.insert(other.id, other.certificate_expiry_secs);
+        }
+        self.removed.remove(&node.id);
+        self.record_issued(self.clock, &node.certificate);
+
+        let meta =
+            Meta { version_index: self.index, created_at: self.clock, updated_at: self.clock };
+        self.nodes = NodeTable::default();
+        self.nodes.insert(Node { meta, ..node });
+        // Clear the flag, or the next entry would count as a change to the catalog.
+        self.nodes.take_catalog_change();
+        self.volume_reports = VolumeReports::default();
     }
 }

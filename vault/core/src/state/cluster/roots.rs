@@ -88,48 +88,41 @@ impl State {
         if change.rotation.id == id { Ok(change) } else { Err(RootRefusal::OutOfStep.into()) }
     }
 
-    fn begin_root_rotation(
-        &mut self,
-        stamp: &Stamp,
-        begin_args: BeginRotation,
-    ) -> Result<(), Refusal> {
-        self.refuse_old_keys(&begin_args.key)?;
+    fn begin_root_rotation(&mut self, stamp: &Stamp, new: BeginRotation) -> Result<(), Refusal> {
+        self.refuse_old_keys(&new.key)?;
 
         let roots = &mut self.cluster_mut()?.roots;
         let running = roots.change.as_ref().map(|change| &change.rotation);
-        let result = Rotation::begin(
-            running,
-            begin_args.id,
-            roots.generation,
-            roots.last_used,
-            begin_args.mode,
-            stamp.at.secs(),
-        );
-        let rotation = result.map_err(|error| match error {
-            BeginError::Running { .. } => RootRefusal::Running,
-            BeginError::Exhausted => RootRefusal::Exhausted,
-        })?;
+        let now_secs = stamp.at.secs();
+        let rotation =
+            Rotation::begin(running, new.id, roots.generation, roots.last_used, new.mode, now_secs)
+                .map_err(|error| match error {
+                    BeginError::Running { .. } => RootRefusal::Running,
+                    BeginError::Exhausted => RootRefusal::Exhausted,
+                })?;
 
-        if (begin_args.id, begin_args.to) != (roots.last_rotation.saturating_add(1), rotation.to) {
+        // The manager prepared the new root before it proposed this step. Another rotation may have
+        // taken its ID or its generation since.
+        if new.id != roots.last_rotation.saturating_add(1) || new.to != rotation.to {
             return Err(RootRefusal::OutOfStep.into());
         }
 
-        roots.last_used = begin_args.to;
-        roots.last_rotation = begin_args.id;
-        roots.lifetime_secs = begin_args.lifetime_secs.or(roots.lifetime_secs);
-        let change = RootChange {
+        let issued = [new.certificate.clone(), new.link.clone(), new.back_link.clone()];
+        roots.last_used = new.to;
+        roots.last_rotation = new.id;
+        roots.lifetime_secs = new.lifetime_secs.or(roots.lifetime_secs);
+        roots.change = Some(Box::new(RootChange {
             rotation,
-            options: begin_args.options,
-            generation: begin_args.to,
-            certificate: begin_args.certificate,
-            key: begin_args.key,
-            link: begin_args.link,
-            back_link: begin_args.back_link,
-            external: begin_args.external,
-        };
-        let issued = [&change.certificate, &change.link, &change.back_link].map(String::clone);
-        roots.change = Some(Box::new(change));
+            options: new.options,
+            generation: new.to,
+            certificate: new.certificate,
+            key: new.key,
+            link: new.link,
+            back_link: new.back_link,
+            external: new.external,
+        }));
 
+        // A link is empty if the roots are not cross-signed.
         for certificate in issued.iter().filter(|pem| !pem.is_empty()) {
             self.record_issued(stamp.at, certificate);
         }
@@ -206,6 +199,8 @@ impl State {
         Ok(())
     }
 
+    /// Ends a rotation that is in `phase`. `tokens` are the new join tokens for workers and for
+    /// managers, which are needed if the new root takes over.
     fn finish_root_rotation(
         &mut self,
         id: u64,
@@ -213,9 +208,12 @@ impl State {
         tokens: Option<[Sealed; 2]>,
     ) -> Result<(), Refusal> {
         let change = self.root_change_mut(id)?;
-        let finish = change.rotation.finish().filter(|_| change.rotation.phase == phase);
-        let RotationOutcome { signer, is_denied, .. } = finish.ok_or(RootRefusal::OutOfStep)?;
-
+        if change.rotation.phase != phase {
+            return Err(RootRefusal::OutOfStep.into());
+        }
+        let RotationOutcome { signer, is_denied, .. } =
+            change.rotation.finish().ok_or(RootRefusal::OutOfStep)?;
+        // An aborted rotation ends with the old root still signing.
         if signer != change.generation {
             return self.discard_next_root();
         }
@@ -342,13 +340,13 @@ impl State {
         // disk can still be used to authenticate. Do not wait for managers' peer keys while a
         // manager is down, because peer keys cannot be rotated until it is back.
         let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
-        let missing: Vec<_> = self
-            .nodes
-            .values()
-            .filter(|node| is_online(node))
-            .filter(|node| node.pins.len() > 1 || (are_all_up && node.raft_peer.is_changing_key()))
-            .map(|node| node.id)
-            .collect();
+        let mut missing = Vec::new();
+        for node in self.nodes.values().filter(|node| is_online(node)) {
+            let has_old_peer_key = are_all_up && node.raft_peer.is_changing_key();
+            if node.pins.len() > 1 || has_old_peer_key {
+                missing.push(node.id);
+            }
+        }
         if missing.is_empty() {
             return Some(outlook);
         }

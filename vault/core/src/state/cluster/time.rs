@@ -113,10 +113,15 @@ impl State {
         self.share_hold();
     }
 
+    /// Records that the cluster's time is about to jump forward to `to`.
     fn record_gap(&mut self, to: Timestamp) {
+        // Remember the expiries that were set before the gap. They must stay where they are if the
+        // time is set back.
         let mut earlier_expiries = OrdSet::new();
         self.map_expiries(&mut |until, _| {
-            earlier_expiries.extend((to..FOREVER).contains(&until).then_some(until));
+            if (to..FOREVER).contains(&until) {
+                earlier_expiries.insert(until);
+            }
             until
         });
         let length_ns = to.since(self.clock);
@@ -131,7 +136,8 @@ impl State {
         }
 
         self.change_nodes(|node| {
-            if node.status != NodeStatus::Ready && node.trust.last_seen_secs > 0 {
+            let was_ever_seen = node.trust.last_seen_secs > 0;
+            if node.status != NodeStatus::Ready && was_ever_seen {
                 let last_seen = Timestamp::from_secs(node.trust.last_seen_secs);
                 node.trust.last_seen_secs = last_seen.plus(length_ns).secs();
             }
@@ -176,7 +182,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Has the certificates replaced that were issued by a clock that has since been set back.
+    /// Requests new certificates in place of those that are not valid yet, because the clock that
+    /// issued them has since been set back.
     fn replace_future_certificates(&mut self, stamp: &Stamp, now: Timestamp) {
         let is_future = |node: &&Arc<Node>| {
             node.trust.renewal_requested_secs.is_none()
@@ -189,10 +196,12 @@ impl State {
             self.workload_index = self.index;
         }
 
+        // Certificates that seemed to have expired are valid again.
         if self.workload.records.has_archived_until(now.secs()) {
             self.workload_mut().records.unarchive(now.secs());
         }
 
+        // Nodes check their tasks' certificates again when they are notified.
         let serials = self.workload.holdings.values().filter_map(|holding| holding.report.serial);
         let holds_future = serials
             .filter_map(|serial| self.workload.certificate(serial))
@@ -202,12 +211,17 @@ impl State {
         }
     }
 
+    /// Sets the cluster's time back to `to`, and moves the stored dates with it.
     fn rewind_time(&mut self, to: Timestamp) {
         let rewind = self.time.rewind(self.clock, to);
-        let mut unmoved = OrdSet::new();
+
+        // If part of a gap remains, it needs to know the expiries that were set before it.
+        let mut earlier_expiries = OrdSet::new();
         self.map_expiries(&mut |until, _| {
             let moved = rewind.adjust_expiry(until);
-            unmoved.extend((moved >= to && rewind.predates_gap(until)).then_some(moved));
+            if moved >= to && rewind.predates_gap(until) {
+                earlier_expiries.insert(moved);
+            }
             moved
         });
 
@@ -225,13 +239,11 @@ impl State {
             self.trash.insert(DeletedSecret { secret });
         }
 
-        self.time.begin_era(to, unmoved);
+        self.time.begin_era(to, earlier_expiries);
         self.clock = to;
+        // This reads the clock, so it comes last.
         self.rewind_history();
-
-        self.workload_index = self.index;
-        self.delivery_index = self.index;
-        self.catalog_index = self.index;
+        self.wake_watchers();
     }
 
     /// Visits everything that grants access until a date.
@@ -265,6 +277,7 @@ impl State {
         }
     }
 
+    /// Moves the times of past events in the records of the nodes and of the cluster.
     fn rewind_cluster(&mut self, rewind: &Rewind) {
         self.change_nodes(|node| {
             rewind_meta(&mut node.meta, rewind);
@@ -332,6 +345,7 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
         version.tenure = version.tenure.rewound(rewind.to);
     }
 
+    // Most objects have no other dates.
     if before.versions.lifecycle().is_none() {
         return object;
     }
@@ -350,6 +364,7 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
         }
 
         if let Some(rotation) = lifecycle.rotation.as_mut().map(Arc::make_mut) {
+            // The next round is never more than one interval away.
             let latest = rewind.to.plus(Timestamp::from_secs(rotation.schedule.every_secs).nanos());
             rotation.next_at = rotation.next_at.min(latest);
             rotation.step_at = rewind.adjust_event_time(rotation.step_at);

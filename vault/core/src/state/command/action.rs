@@ -254,19 +254,21 @@ impl Action {
 
 impl SecretAction {
     fn versions(&self) -> Vec<u32> {
-        let numbers =
-            |versions: &[(ObjectId, u32)]| versions.iter().map(|(_, number)| *number).collect();
         match self {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.number).collect(),
+            // Pad each step with 0, which is no version's number, to stay aligned with `objects`.
             Self::Batch(batch) => {
-                let padded = |step: &Action| {
+                let numbers = batch.steps.iter().flat_map(|step| {
                     step.versions().into_iter().chain(repeat(0)).take(step.objects().len())
-                };
-                batch.steps.iter().flat_map(padded).collect()
+                });
+                numbers.collect()
             }
+            // The copy starts at version 1.
             Self::Copy((_, number), _) => vec![*number, 1],
-            Self::Read(versions) => numbers(versions),
-            Self::EndCanary(decision) => numbers(&decision.targets),
+            Self::Read(versions) => versions.iter().map(|(_, number)| *number).collect(),
+            Self::EndCanary(decision) => {
+                decision.targets.iter().map(|(_, number)| *number).collect()
+            }
             Self::DestroyVersion(_, version) => vec![version.number],
             Self::Kv(KvAction::Put(put)) => vec![put.number],
             Self::Kv(_)

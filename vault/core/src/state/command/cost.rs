@@ -14,8 +14,7 @@ use crate::number::saturate;
 use crate::secret::fields::Form;
 use crate::secret::version_bytes;
 use crate::state::State;
-use crate::state::command::ClusterAction;
-use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
+use crate::state::command::{Action, ClusterAction, NodeAction, SecretAction, ServiceAction};
 use crate::workload::CertAction;
 
 /// The maximum cost. One unit is roughly the cost of creating a small secret.
@@ -32,12 +31,13 @@ impl State {
     /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions are cheap or root-only")]
     pub fn cost(&self, action: &Action) -> u16 {
-        let bytes = || saturate::<usize>(self.growth(action).memory_bytes / BYTES_PER_UNIT);
+        // These two are lazy, because most actions need neither.
+        let growth_cost = || saturate::<usize>(self.growth(action).memory_bytes / BYTES_PER_UNIT);
         let values_cost = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
 
         let units = match action {
             Action::Secret(SecretAction::Create(_, objects)) => {
-                objects.len().saturating_add(bytes())
+                objects.len().saturating_add(growth_cost())
             }
             Action::Secret(SecretAction::Kv(KvAction::Mark(_, _, numbers))) => {
                 values_cost().saturating_mul(numbers.len())
@@ -47,7 +47,7 @@ impl State {
                 saturate::<usize>(labels.memory_bytes() / BYTES_PER_UNIT)
             }
             Action::Secret(SecretAction::Rotate(..) | SecretAction::Kv(_)) => {
-                values_cost().saturating_add(bytes())
+                values_cost().saturating_add(growth_cost())
             }
             Action::Secret(
                 SecretAction::Activate(..)
@@ -65,7 +65,7 @@ impl State {
             Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
             Action::Secret(SecretAction::Trash(change)) => change.ids.len(),
             Action::Secret(SecretAction::Consul(action)) => self.cost_of_keys(action),
-            Action::Secret(SecretAction::Copy(..)) => bytes(),
+            Action::Secret(SecretAction::Copy(..)) => growth_cost(),
             // A registration is compared with all of its owner's instances.
             Action::Service(ServiceAction::Registration(_)) => {
                 INSTANCES_PER_IDENTITY_MAX / ITEMS_PER_UNIT
@@ -83,6 +83,7 @@ impl State {
                     reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
                 sum(held_counts.map(|count| (count / ITEMS_PER_UNIT).max(1)))
             }
+            // The work for these is hard to predict, so they get the maximum cost.
             Action::Secret(
                 SecretAction::Batch(_)
                 | SecretAction::Update(..)

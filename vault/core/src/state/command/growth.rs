@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{Kind, Names, Permissions, RequiredPermission, Verb};
+use crate::access::{Kind, Names, Permissions, Verb};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{ROOT_RESERVE_DIVISOR, TASK_UNIT_BYTES, TASKS_MAX};
@@ -78,56 +78,44 @@ impl State {
     /// Returns how much memory and how many tasks an action adds. An action that only removes or
     /// replaces something adds nothing.
     pub fn growth(&self, action: &Action) -> Growth {
-        let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
-        let new_bytes = |object: &NewObject| {
-            object.memory_bytes().saturating_add(self.subscriber_bytes(object.name.as_str()))
-        };
-        // New labels replace the old ones, so only the difference in size counts.
-        let label_growth = |new: Option<&Labels>, old: Option<&Labels>| {
-            let old = old.map_or(0, Labels::memory_bytes);
-            memory(new.map_or(0, Labels::memory_bytes).saturating_sub(old))
-        };
-
-        match action {
+        let memory_bytes = match action {
             Action::Secret(SecretAction::Create(_, objects)) => {
-                memory(objects.iter().map(new_bytes).fold(0, u64::saturating_add))
+                objects.iter().map(|object| self.new_bytes(object)).fold(0, u64::saturating_add)
             }
-            Action::Secret(SecretAction::Copy(_, copy)) => memory(new_bytes(copy)),
+            Action::Secret(SecretAction::Copy(_, copy)) => self.new_bytes(copy),
             Action::Secret(SecretAction::Batch(batch)) => {
                 let sizes = batch.steps.iter().map(|step| self.growth(step).memory_bytes);
-                memory(sizes.fold(0, u64::saturating_add))
+                sizes.fold(0, u64::saturating_add)
             }
-            Action::Secret(SecretAction::Rename(id, name)) => memory(
-                self.rename_bytes(*id, name).saturating_add(self.subscriber_bytes(name.as_str())),
-            ),
+            Action::Secret(SecretAction::Rename(id, name)) => {
+                self.rename_bytes(*id, name).saturating_add(self.subscriber_bytes(name.as_str()))
+            }
             Action::Secret(SecretAction::Rotate(_, versions)) => {
-                memory(versions.iter().map(NewVersion::memory_bytes).fold(0, u64::saturating_add))
+                versions.iter().map(NewVersion::memory_bytes).fold(0, u64::saturating_add)
             }
             Action::Secret(SecretAction::Update(class, update)) => {
-                let object = self.of_class(*class).get(update.id);
-                label_growth(update.labels.as_ref(), object.map(|object| &object.labels))
-                    .with(memory(update.expiry.memory_bytes()))
+                let old = self.of_class(*class).get(update.id).map(|object| &object.labels);
+                label_growth(old, update.labels.as_ref())
+                    .saturating_add(update.expiry.memory_bytes())
             }
-            Action::Secret(SecretAction::Rotation(action)) => {
-                memory(self.growth_of_rotation(action))
-            }
-            Action::Secret(SecretAction::Consul(action)) => memory(self.growth_of_keys(action)),
-            Action::Secret(SecretAction::Kv(action)) => memory(self.growth_of_kv(action)),
+            Action::Secret(SecretAction::Rotation(action)) => self.growth_of_rotation(action),
+            Action::Secret(SecretAction::Consul(action)) => self.growth_of_keys(action),
+            Action::Secret(SecretAction::Kv(action)) => self.growth_of_kv(action),
             Action::Node(NodeAction::Update(update)) => {
-                let node = self.node(update.id);
-                label_growth(update.labels.as_ref(), node.map(|node| &node.labels))
+                label_growth(self.node(update.id).map(|node| &node.labels), update.labels.as_ref())
             }
-            Action::Service(ServiceAction::Create(_, spec)) => self.growth_of(None, spec),
+            Action::Service(ServiceAction::Create(_, spec)) => return self.growth_of(None, spec),
             // The previous spec is retained for rollbacks, so the full size of the new spec counts
             // as growth.
             Action::Service(ServiceAction::Update(update)) => {
-                self.growth_of(Some(update.id), &update.spec)
+                return self.growth_of(Some(update.id), &update.spec);
             }
+            // Both specs are stored already, so a rollback can only add tasks.
             Action::Service(ServiceAction::Rollback(id, _)) => {
                 let service = self.services().get(id.object());
                 let previous = service.and_then(|service| service.previous.as_deref());
                 let growth = previous.map_or_default(|spec| self.growth_of(Some(*id), spec));
-                Growth { memory_bytes: 0, ..growth }
+                return Growth { memory_bytes: 0, ..growth };
             }
             Action::Secret(_)
             | Action::Service(_)
@@ -138,8 +126,14 @@ impl State {
             | Action::Acme(_)
             | Action::Access(_)
             | Action::Audit(_)
-            | Action::Case(_) => Growth::default(),
-        }
+            | Action::Case(_) => 0,
+        };
+        Growth { memory_bytes, tasks: 0 }
+    }
+
+    /// Returns the memory of a new object, and of the grants to the subscribers of its folders.
+    fn new_bytes(&self, object: &NewObject) -> u64 {
+        object.memory_bytes().saturating_add(self.subscriber_bytes(object.name.as_str()))
     }
 
     /// Returns how much memory and how many tasks are added by creating or updating a service with
@@ -193,9 +187,7 @@ impl State {
         }
         Ok(())
     }
-}
 
-impl State {
     /// Returns the name prefixes whose quotas a change counts against. These are the prefixes of
     /// the bindings that allow the change. No quota applies to a caller whose permission covers all
     /// names.
@@ -205,27 +197,23 @@ impl State {
         action: &Action,
         now: Timestamp,
     ) -> Vec<Names> {
+        // The leader proposes a round's version, but on behalf of the schedule's author.
         if let Some((secret, Some(author))) = self.round_of(action) {
-            let name = secret.name.as_str();
-            let is_exempt = self.policy.permissions_of_approver(Some(author), now).may(
-                Verb::Write,
-                Kind::Secret,
-                "*",
-            );
-            return Vec::from_iter(self.policy.team_of(name).filter(|_| !is_exempt).cloned());
+            let permissions = self.policy.permissions_of_approver(Some(author), now);
+            if permissions.may(Verb::Write, Kind::Secret, "*") {
+                return Vec::new();
+            }
+            return Vec::from_iter(self.policy.team_of(secret.name.as_str()).cloned());
         }
         if permissions.bindings().all(|binding| binding.names.is_all()) {
             return Vec::new();
         }
-        let prefix = |need: RequiredPermission| {
-            let is_limited =
-                need.verb == Verb::Write && !permissions.may(need.verb, need.kind, "*");
-            permissions
-                .binding_for(&need)
-                .filter(|_| is_limited)
-                .map(|binding| binding.names.clone())
-        };
-        Names::widest(self.required_permissions(action, now).into_iter().filter_map(prefix))
+
+        let mut needs = self.required_permissions(action, now);
+        needs
+            .retain(|need| need.verb == Verb::Write && !permissions.may(need.verb, need.kind, "*"));
+        let bindings = needs.iter().filter_map(|need| permissions.binding_for(need));
+        Names::widest(bindings.map(|binding| binding.names.clone()))
     }
 
     /// Rejects a change that would push a name prefix over its quota (`share`). `in_flight` lists
@@ -304,6 +292,11 @@ fn matching_objects<'a, T: Named>(
 ) -> impl Iterator<Item = &'a Arc<T>> {
     let entries = table.named_from(&Folded::of(names.prefix()), None);
     entries.take_while(|(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
+}
+
+/// Returns how much larger the `new` labels are than the `old` ones that they replace.
+pub(in crate::state) fn label_growth(old: Option<&Labels>, new: Option<&Labels>) -> u64 {
+    new.map_or(0, Labels::memory_bytes).saturating_sub(old.map_or(0, Labels::memory_bytes))
 }
 
 fn rolls_back(spec: &ServiceSpec) -> bool {

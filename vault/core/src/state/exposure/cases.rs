@@ -12,7 +12,7 @@ use crate::kv::KvAction;
 use crate::limits::{CASE_EXTRA_ITEMS_MAX, CASES_MAX, TEAM_CASE_ITEMS_MAX, TEAM_CASES_MAX};
 use crate::secret::fields::Form;
 use crate::secret::rotation::{RotationAction, RotationChange, RoundStep};
-use crate::secret::{Class, Secret};
+use crate::secret::{Class, Secret, VersionRef};
 use crate::state::command::{Action, Outcome, Refusal, SecretAction};
 use crate::state::{Stamp, State, invalid};
 use crate::time::Timestamp;
@@ -151,11 +151,11 @@ impl State {
         note: String,
     ) -> Result<(), Refusal> {
         let existing = self.exposure.open_cases().find(|case| case.subject == subject).cloned();
-        let is_team = stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin);
+        let is_by_team = stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin);
         let mut case = existing.unwrap_or_else(|| Case {
             number: self.exposure.last_case.saturating_add(1),
             title: self.subject_title(&subject),
-            is_by_team: is_team && matches!(subject, Subject::Version(..)),
+            is_by_team: is_by_team && matches!(subject, Subject::Version(..)),
             subject,
             since,
             opened: stamp.sign(note.clone()),
@@ -163,22 +163,30 @@ impl State {
             closed_at: None,
             items: OrdMap::new(),
         });
+
+        // Opening a case again can only widen it. An admin who does so takes it over from a team.
         case.since = case.since.min(since);
-        case.is_by_team &= is_team;
+        case.is_by_team &= is_by_team;
         if self.has_access(&case.subject, stamp.at) {
+            // The subject's access lasts until this entry.
             case.index = stamp.index;
         }
+
+        // Look for room first, so that a refusal changes nothing.
         let evicted = self.case_to_evict(&case)?;
         self.cut_access(stamp, &case.subject)?;
         self.freeze(stamp, &case);
-        evicted.map(|number| self.exposure.cases.remove(&number));
+        if let Some(number) = evicted {
+            self.exposure.cases.remove(&number);
+        }
+
+        // Not every reader of the audit log may see a secret's name.
         let about = if let Subject::Version(..) = case.subject { "a version" } else { &case.title };
         stamp.audit_decision(&format!("case {} opened for {about}", case.number), &note);
         self.exposure.last_case = self.exposure.last_case.max(case.number);
         self.exposure.cases.insert(case.number, case);
         // Wake the controllers.
         self.workload_index = stamp.index;
-
         Ok(())
     }
 
@@ -236,7 +244,8 @@ impl State {
         Ok(())
     }
 
-    /// Checks that a person can confirm or accept an item.
+    /// Checks that a person can close an item: by accepting its risk if `is_accepted` is set, and
+    /// otherwise by confirming that it has been dealt with.
     pub fn require_settleable(&self, item: &Item, is_accepted: bool) -> Result<(), Refusal> {
         let problem = match item.kind {
             ItemKind::Access => "closes when you cut the access again with 'coffer exposure open'",
@@ -262,6 +271,8 @@ impl State {
         Err(invalid(format!("{} {problem}", item.name())))
     }
 
+    /// Asks for the rounds of a secret's schedule that replace and disable an item's exposed
+    /// versions. The leader then starts them one at a time.
     fn request_rounds(
         &mut self,
         stamp: &mut Stamp,
@@ -271,24 +282,27 @@ impl State {
     ) -> Result<(), Refusal> {
         let (case, item) = self.open_item(number, key)?;
         let name = item.name();
-        let scheduled =
-            item.secret().and_then(|id| Some((id, self.secrets().get(id)?.rotation()?)));
-        let (id, rotation) =
-            scheduled.ok_or_else(|| invalid(format!("{name} has no rotation schedule")))?;
+        let secret = item.secret().and_then(|id| self.secrets().get(id));
+        let Some((id, rotation)) = secret.and_then(|secret| Some((secret.id, secret.rotation()?)))
+        else {
+            return Err(invalid(format!("{name} has no rotation schedule")));
+        };
 
-        let job = rotation.schedule.job.iter().map(|job| format!("service:{job}"));
-        for key in [format!("schedule:{name}")].into_iter().chain(job) {
-            if case.items.get(key.as_str()).is_some_and(|item| !item.state.is_closed()) {
+        // A schedule or a job that the subject has changed could leak the new value.
+        let mut dependencies = vec![format!("schedule:{name}")];
+        dependencies.extend(rotation.schedule.job.iter().map(|job| format!("service:{job}")));
+        for dependency in dependencies {
+            if case.items.get(dependency.as_str()).is_some_and(|item| !item.state.is_closed()) {
                 return Err(invalid(format!(
-                    "the rounds of {name} depend on {key}, which the subject changed. Review it, and then run: coffer exposure adopt case:{number} {key}"
+                    "the rounds of {name} depend on {dependency}, which the subject changed. Review it, and then run: coffer exposure adopt case:{number} {dependency}"
                 )));
             }
         }
-
         if rotation.paused_index.is_some() {
             return Err(invalid(format!("the schedule of {name} is paused. See: coffer status")));
         }
 
+        // Repeating the request while its rounds are running does not add more.
         let rounds_left =
             if self.is_rotating(item) { item.rounds_left } else { Some(ROUNDS_TO_DISABLE) };
         let item = Item { rounds_left, is_forced, ..item.clone() };
@@ -447,28 +461,21 @@ impl State {
             return Ok(());
         }
 
-        let activating = |id, target: &dyn Fn(&Secret) -> Option<u32>| {
-            let Some(secret) = self.secrets().get(id) else { return Ok(()) };
-            let version = target(secret).and_then(|number| secret.version(number));
-            let version = version.filter(|version| version.number != secret.current());
-            version.map_or(Ok(()), |version| {
-                self.refuse_value(permissions, id, Some(version.number), &version.form)
-            })
-        };
-
+        // A target that cannot be resolved is skipped, because the action itself will fail.
         match action {
             SecretAction::Batch(batch) => {
                 batch.steps.iter().try_for_each(|step| self.refuse_exposed(permissions, step))
             }
             SecretAction::Activate(_, targets, _) => {
-                targets.iter().try_for_each(|(id, version)| {
-                    activating(*id, &|secret| Some(secret.resolve(version)?.number))
-                })
+                targets.iter().try_for_each(|(id, to)| self.refuse_activation(permissions, *id, to))
             }
             SecretAction::Rollback(class, ids, to) => {
-                ids.iter().enumerate().try_for_each(|(position, id)| {
-                    let to = to.get(position).copied();
-                    activating(*id, &|secret| Some(self.plan_rollback(*class, secret, to).ok()?.to))
+                let mut steps = ids.iter().enumerate().filter_map(|(position, id)| {
+                    let secret = self.secrets().get(*id)?;
+                    self.plan_rollback(*class, secret, to.get(position).copied()).ok()
+                });
+                steps.try_for_each(|step| {
+                    self.refuse_activation(permissions, step.id, &VersionRef::Number(step.to))
                 })
             }
             SecretAction::Rotate(_, versions) => versions
@@ -478,6 +485,22 @@ impl State {
                 self.refuse_value(permissions, put.key.id, None, &put.form)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Rejects making an exposed version current again.
+    fn refuse_activation(
+        &self,
+        permissions: &Permissions,
+        id: ObjectId,
+        target: &VersionRef,
+    ) -> Result<(), Refusal> {
+        let Some(secret) = self.secrets().get(id) else { return Ok(()) };
+        match secret.resolve(target) {
+            Some(version) if version.number != secret.current() => {
+                self.refuse_value(permissions, id, Some(version.number), &version.form)
+            }
+            Some(_) | None => Ok(()),
         }
     }
 

@@ -27,7 +27,8 @@ struct Search<'a> {
 }
 
 impl State {
-    /// Returns an entry for each requester of such certificates.
+    /// Finds the valid certificates whose keys the subject may have, and returns an entry for each
+    /// of their requesters.
     pub(super) fn exposed_certificates(
         &self,
         subject: &Subject,
@@ -48,15 +49,17 @@ impl State {
         let mut entries = BTreeMap::new();
         for record in self.workload.records.after(None) {
             let request = &record.request;
-            let (requester, scope) =
-                match request.requester.service().and_then(|_| request.account()) {
-                    Some(service) => (service, request.scope()),
-                    None => (request.owner.clone(), "*"),
-                };
-            let is_valid = || self.certificate_status(record, now.secs()).is_accepted();
-            let Some(reason) = search.reason(record, &requester).filter(|_| is_valid()) else {
-                continue;
+            // A certificate is listed under its service, or else under the caller who owns it.
+            let (requester, scope) = match request.account() {
+                Some(service) if request.requester.service().is_some() => {
+                    (service, request.scope())
+                }
+                Some(_) | None => (request.owner.clone(), "*"),
             };
+            let Some(reason) = search.reason(record, &requester) else { continue };
+            if !self.certificate_status(record, now.secs()).is_accepted() {
+                continue;
+            }
 
             let entry = entries.entry(requester).or_insert_with_key(|requester| {
                 let key = format!("certs:{}", requester.replace(' ', ":"));
@@ -71,39 +74,53 @@ impl State {
 }
 
 impl Search<'_> {
+    /// Returns why the subject may have a certificate's key, if it may.
     fn reason(&self, record: &Record, requester: &str) -> Option<Arc<Reason>> {
         match (&record.request.requester, self.subject) {
             (Requester::Task { node, .. }, Subject::Node(id)) => {
                 (node == id).then(|| Reason::plain("its key was made on the node"))
             }
             (Requester::Task { service, .. } | Requester::Service { service, .. }, _) => {
-                let existing = self.state.services.get(service.object());
-                let key = existing
-                    .map(|service| format!("{}:{}", service.spec.kind(), service.spec.name));
-                let mut routes =
-                    [Some(*service), None].into_iter().filter_map(|id| self.workloads.get(&id));
-                let route = routes.find(|route| self.overlaps(record, route, key.as_deref()));
-                let authors = self.state.workload.records.former_authors.get(requester);
-                let was_author = existing.is_none()
-                    && authors.into_iter().flatten().any(|name| self.names.contains(name));
-                let removed = || was_author.then(|| Reason::plain("changed that service"));
-                route.map(|route| Arc::clone(&route.reason)).or_else(removed)
+                self.reason_for_service(record, *service, requester)
             }
             (Requester::User | Requester::Acme { .. }, _) => {
-                let name = IdentityName::parse(requester.strip_prefix("user ")?).ok()?;
-                let is_exposed = self
-                    .reach
-                    .routes_to(&name)
-                    .iter()
-                    .any(|route| self.overlaps(record, route, None));
-                let issued_secs = record.issued_secs.saturating_add(CLOCK_TOLERANCE_SECS);
-                let gift = self.reach.gifts_to(&name).iter().find(|route| {
-                    route.span.from.secs() <= issued_secs && self.overlaps(record, route, None)
-                });
-                let direct = is_exposed.then(|| Reason::plain(format!("issued to {name}")));
-                direct.or_else(|| gift.map(|route| Arc::clone(&route.reason)))
+                self.reason_for_user(record, requester)
             }
         }
+    }
+
+    fn reason_for_service(
+        &self,
+        record: &Record,
+        id: ServiceId,
+        requester: &str,
+    ) -> Option<Arc<Reason>> {
+        let service = self.state.services.get(id.object());
+        let key = service.map(|service| format!("{}:{}", service.spec.kind(), service.spec.name));
+        // A route to an unknown workload may have led to this one.
+        let mut routes = [Some(id), None].into_iter().filter_map(|id| self.workloads.get(&id));
+        if let Some(route) = routes.find(|route| self.overlaps(record, route, key.as_deref())) {
+            return Some(Arc::clone(&route.reason));
+        }
+
+        // The authors of a removed service are kept with its certificates.
+        let authors = self.state.workload.records.former_authors.get(requester)?;
+        let was_author = service.is_none() && authors.iter().any(|name| self.names.contains(name));
+        was_author.then(|| Reason::plain("changed that service"))
+    }
+
+    fn reason_for_user(&self, record: &Record, requester: &str) -> Option<Arc<Reason>> {
+        let name = IdentityName::parse(requester.strip_prefix("user ")?).ok()?;
+        if self.reach.routes_to(&name).iter().any(|route| self.overlaps(record, route, None)) {
+            return Some(Reason::plain(format!("issued to {name}")));
+        }
+
+        // The user may have requested it with access that the subject gave.
+        let issued_secs = record.issued_secs.saturating_add(CLOCK_TOLERANCE_SECS);
+        let gift = self.reach.gifts_to(&name).iter().find(|route| {
+            route.span.from.secs() <= issued_secs && self.overlaps(record, route, None)
+        })?;
+        Some(Arc::clone(&gift.reason))
     }
 
     /// Returns whether a certificate was issued before a route ended. A replacement follows within

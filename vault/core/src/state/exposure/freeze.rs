@@ -78,8 +78,8 @@ impl State {
         )))
     }
 
-    /// Returns what a subject has created, or a node's join tokens. For a token, this is whatever its identity created,
-    /// unless that is known to have happened without the token.
+    /// Returns what a subject has created, or a node's join tokens. For a token, this is whatever
+    /// its identity created, unless that is known to have happened without the token.
     pub(super) fn leftovers_of(
         &self,
         subject: &Subject,
@@ -94,19 +94,22 @@ impl State {
 
         let mut leftovers = self.leftovers_under_any_name(subject, now);
         let Subject::Token(id, owner) = subject else { return leftovers };
+
         let workloads = reach.workloads();
-        let is_other = |credential: &Credential| credential.to_string() != format!("token {id}");
+        let token = format!("token {id}");
         leftovers.retain(|leftover| match &leftover.creation {
             Creation::Service(id) => {
                 workloads.get(&Some(*id)).is_some_and(|route| route.span.until == FOREVER)
             }
-            // The token may have made another token for its own identity.
-            Creation::Delegation(name, delegation) => {
-                reach.cluster.is_some()
-                    || !self.policy.author_of(name, delegation).is_some_and(|author| {
-                        author.name == *owner && author.credential.as_ref().is_some_and(is_other)
-                    })
-            }
+            // An admin's token may have made another token for its own identity.
+            Creation::Delegation(..) if reach.cluster.is_some() => true,
+            Creation::Delegation(name, delegation) => match self.policy.author_of(name, delegation)
+            {
+                Some(Author { name, credential: Some(used), .. }) if name == owner => {
+                    used.to_string() == token
+                }
+                Some(_) | None => true,
+            },
             Creation::Schedule(_) | Creation::JoinToken(_) | Creation::AcmeKey(_) => true,
         });
         leftovers
@@ -136,39 +139,37 @@ impl State {
         stamp: &mut Stamp,
         subject: &Subject,
     ) -> Result<(), Refusal> {
-        let mut changes = Vec::new();
         match subject {
-            Subject::Identity(name)
-                if self.policy.has_name(name) && self.policy.identity(name.as_str()).is_none() =>
-            {
-                return Err(invalid(format!(
-                    "{name} is a group, which cannot be suspended. Open a case for each member"
-                )));
-            }
-            Subject::Identity(name) => {
-                // Suspending a name also blocks the logins that it used to have.
-                let mut names = self.policy.aliases(name);
-                names.retain(|name| {
-                    self.policy.identity(name.as_str()).is_some()
-                        || self.policy.unblocked_logins(name).next().is_some()
-                });
-
-                for name in names {
-                    let unchanged = IdentityChange::new(name, ObjectId::MIN);
-                    changes.push(IdentityChange { is_suspended: Some(true), ..unchanged });
-                }
-            }
+            Subject::Identity(name) => self.suspend_aliases(stamp, name),
             Subject::Token(id, owner) => {
-                if let remove_token @ Some(_) = self.token_digest(owner, id) {
-                    let unchanged = IdentityChange::new(owner.clone(), ObjectId::MIN);
-                    changes.push(IdentityChange { remove_token, ..unchanged });
-                }
+                let Some(digest) = self.token_digest(owner, id) else { return Ok(()) };
+                let mut change = IdentityChange::new(owner.clone(), ObjectId::MIN);
+                change.remove_token = Some(digest);
+                self.change_access(stamp, &PolicyChange::Identity(Box::new(change))).map(drop)
             }
-            Subject::Node(id) => self.cut_node(stamp, *id)?,
-            Subject::Version(id, _) => self.secrets.get(*id).map(drop)?,
+            Subject::Node(id) => self.cut_node(stamp, *id),
+            // A version has no access to cut, but its secret must exist.
+            Subject::Version(id, _) => self.secrets.get(*id).map(drop),
+        }
+    }
+
+    /// Suspends an identity, and the others that have shared a login with it.
+    fn suspend_aliases(&mut self, stamp: &Stamp, name: &IdentityName) -> Result<(), Refusal> {
+        if self.policy.has_name(name) && self.policy.identity(name.as_str()).is_none() {
+            return Err(invalid(format!(
+                "{name} is a group, which cannot be suspended. Open a case for each member"
+            )));
         }
 
-        for change in changes {
+        // Suspending a name also blocks the logins that it used to have.
+        let mut aliases = self.policy.aliases(name);
+        aliases.retain(|alias| {
+            self.policy.identity(alias.as_str()).is_some()
+                || self.policy.unblocked_logins(alias).next().is_some()
+        });
+        for alias in aliases {
+            let mut change = IdentityChange::new(alias, ObjectId::MIN);
+            change.is_suspended = Some(true);
             self.change_access(stamp, &PolicyChange::Identity(Box::new(change)))?;
         }
         Ok(())
@@ -334,36 +335,20 @@ impl State {
         key: &str,
     ) -> Result<(), Refusal> {
         let names = self.names_of(&case.subject);
-        let creation = self.find_creation(case.number, key).ok_or_else(|| {
-            invalid(
-                "only something that the subject created, and that still exists, can be adopted",
-            )
-        })?;
+        let Some(creation) = self.find_creation(case.number, key) else {
+            let text =
+                "only something that the subject created, and that still exists, can be adopted";
+            return Err(invalid(text));
+        };
+
         // The subject may once have given the caller some access.
         if let Some(caller) = &mut stamp.caller {
             caller.sponsors =
                 caller.sponsors.iter().filter(|name| !names.contains(*name)).cloned().collect();
         }
+
         match creation {
-            Creation::Service(id) => {
-                let mut service =
-                    Service::clone(self.services.get(id.object()).expect("it was just found"));
-                self.require_one_spec(&service)?;
-                // The reviewer has not seen the spec that a rollback would restore.
-                service.previous = None;
-                // End the link before the new versions arrive, which have the same timestamp.
-                for name in &names {
-                    self.close_link(&author_link(name, &service), stamp.at.minus(1));
-                }
-                service.authors.retain(|name| !names.contains(name));
-                let spec = Box::new(service.spec.clone());
-                self.put_service(stamp, EventAction::Update, service);
-                self.thaw_service(id, case.number);
-                if !spec.live_folders().is_empty() && !spec.is_job() {
-                    // Bring the names that it has missed. If that fails, `status` says why.
-                    self.update_service(stamp, UpdateService { id, expected: None, spec }).ok();
-                }
-            }
+            Creation::Service(id) => self.adopt_service(stamp, id, case)?,
             Creation::Schedule(id) => {
                 let action = self.rescheduling(id).expect("it was just found");
                 self.act_on_rotation(stamp, action)?;
@@ -387,6 +372,33 @@ impl State {
                     "a join token cannot be adopted. Run: coffer cluster join-token revoke {id}"
                 )));
             }
+        }
+        Ok(())
+    }
+
+    fn adopt_service(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ServiceId,
+        case: &Case,
+    ) -> Result<(), Refusal> {
+        let mut service = self.service_at_version(id, None)?;
+        self.require_one_spec(&service)?;
+
+        // The reviewer has not seen the spec that a rollback would restore.
+        service.previous = None;
+        for name in self.names_of(&case.subject) {
+            // End the link before the new versions arrive, which have the same timestamp.
+            self.close_link(&author_link(&name, &service), stamp.at.minus(1));
+            service.authors.retain(|author| *author != name);
+        }
+        let spec = Box::new(service.spec.clone());
+        self.put_service(stamp, EventAction::Update, service);
+        self.thaw_service(id, case.number);
+
+        if !spec.live_folders().is_empty() {
+            // Add the secrets that it missed while it was frozen. If that fails, `status` says why.
+            self.update_service(stamp, UpdateService { id, expected: None, spec }).ok();
         }
         Ok(())
     }

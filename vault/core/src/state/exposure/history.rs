@@ -190,7 +190,8 @@ impl State {
         self.exposure.links.close(link, &team.cloned().unwrap_or_else(Names::all), at);
     }
 
-    /// Returns the links from a service's authors, and to its secrets and the sources of its variables.
+    /// Returns the links from a service's authors, and to its secrets and the sources of its
+    /// variables.
     fn service_links(&self, service: &Service) -> LinkSet {
         let party = party_of(service);
         let freeze = self.exposure.frozen.get(&service.id);
@@ -279,6 +280,7 @@ fn identity_links(policy: &Policy, name: &IdentityName) -> LinkSet {
         return links;
     }
 
+    // No link outlasts the identity. If a link has several sources, the longest one counts.
     let expiry = identity.map_or(FOREVER, |identity| identity.until);
     let mut add = |from: &Party, target, until: Timestamp| {
         let latest = links.entry((from.clone(), target)).or_default();
@@ -300,16 +302,21 @@ fn identity_links(policy: &Policy, name: &IdentityName) -> LinkSet {
         }
     }
 
+    // A group has no groups or tokens of its own.
     let Some(identity) = identity else { return links };
-    let [socket_group, _] = IdentityName::built_in();
-    let is_local = identity.logins.iter().any(|login| matches!(login, Login::User(..)));
-    let lasting = identity.groups.iter().chain(is_local.then_some(&socket_group));
-    let from_provider = identity
-        .sessions
-        .iter()
-        .flat_map(|session| session.groups.iter().map(|group| (group, session.until)));
-    for (group, until) in lasting.map(|group| (group, FOREVER)).chain(from_provider) {
-        add(&party, Target::Through(Party::Identity(group.clone())), until);
+    let through = |group: &IdentityName| Target::Through(Party::Identity(group.clone()));
+    for group in &identity.groups {
+        add(&party, through(group), FOREVER);
+    }
+    if identity.logins.iter().any(|login| matches!(login, Login::User(..))) {
+        let [socket_group, _] = IdentityName::built_in();
+        add(&party, through(&socket_group), FOREVER);
+    }
+    // A provider's groups last only as long as the session that they came with.
+    for session in &identity.sessions {
+        for group in &session.groups {
+            add(&party, through(group), session.until);
+        }
     }
 
     for token in &identity.tokens {

@@ -29,7 +29,8 @@ impl State {
             .map_or_else(|| token.is_none(), |used| used.contains(&token))
     }
 
-    /// Returns the join tokens other than the default ones that a node has had, and that still work.
+    /// Returns the join tokens other than the default ones that a node has had, and that still
+    /// work.
     pub(super) fn tokens_on_host(&self, node: NodeId, now: Timestamp) -> Vec<TokenId> {
         let valid = self.tokens.iter().filter(|token| token.ended_at(now).is_none());
         let used = valid.filter(|token| self.has_joined_with(node, Some(token.id)));
@@ -49,10 +50,15 @@ impl State {
     /// Says what a case would do to a node's join tokens, and which other nodes share each of them.
     pub fn join_token_cuts(&self, subject: &Subject, now: Timestamp) -> Vec<String> {
         let Subject::Node(id) = *subject else { return Vec::new() };
-        let named = self.tokens_on_host(id, now).into_iter().map(Some);
+
+        // `None` stands for the default token.
+        let mut tokens: Vec<_> = self.tokens_on_host(id, now).into_iter().map(Some).collect();
+        if self.has_default_token(subject) {
+            tokens.push(None);
+        }
 
         let mut cuts = Vec::new();
-        for token in named.chain(self.has_default_token(subject).then_some(None)) {
+        for token in tokens {
             let cut = match token {
                 Some(token) => format!("revokes the join token {token}"),
                 None => "replaces the default join token for workers".to_owned(),

@@ -27,30 +27,33 @@ impl State {
             let Some(Route { span, reason }) = self.route_to_key(subject, reach, key) else {
                 continue;
             };
-            let replaced_at = self.exposure.replaced_keys.get(&key).copied();
-            let replaced_at = replaced_at.filter(|at| *at > span.until);
+            // A replacement counts only if the subject had already lost its access.
+            let replaced_at =
+                self.exposure.replaced_keys.get(&key).copied().filter(|at| *at > span.until);
 
             let remedy = format!("coffer {}", command_for(key));
             let mut entry =
                 Entry::for_cluster(&format!("cluster:{key}"), ItemKind::Key, &reason, &remedy);
-            entry.exposed_until = span.until;
-            if key == ClusterKey::Nodes {
-                entry.exposed_until = span.until.max(joinable_until);
-            }
+            // The join tokens come before `Nodes` in the list, so `joinable_until` is final by
+            // then.
+            entry.exposed_until =
+                if key == ClusterKey::Nodes { span.until.max(joinable_until) } else { span.until };
 
-            if [ClusterKey::ManagerToken, ClusterKey::WorkerToken].contains(&key) {
+            let is_token = matches!(key, ClusterKey::ManagerToken | ClusterKey::WorkerToken);
+            if is_token {
                 joinable_until = joinable_until.max(replaced_at.unwrap_or(FOREVER));
                 entry.item.closed =
                     replaced_at.map(|at| Signature::of_coffer(at, "it was rotated"));
             }
 
-            let is_review = [ClusterKey::Nodes, ClusterKey::Settings].contains(&key);
+            // Nodes and settings cannot be replaced. A person reviews them once the access has
+            // ended.
+            let is_reviewable = matches!(key, ClusterKey::Nodes | ClusterKey::Settings)
+                && entry.exposed_until <= now.max(self.clock);
             entry.item.state = match replaced_at {
-                Some(_) if entry.item.closed.is_some() => ItemState::Disabled,
+                Some(_) if is_token => ItemState::Disabled,
                 Some(_) => ItemState::Replaced,
-                None if is_review && entry.exposed_until <= now.max(self.clock) => {
-                    ItemState::Active
-                }
+                None if is_reviewable => ItemState::Active,
                 None => ItemState::Exposed,
             };
             entries.push(entry);
@@ -80,7 +83,8 @@ impl State {
         reach.cluster.clone().filter(|_| exists)
     }
 
-    /// Returns a node's route to the default token, or to the nodes that any of its tokens admitted.
+    /// Returns a node's route to the default token, or to the nodes that any of its tokens
+    /// admitted.
     fn route_on_host(&self, subject: &Subject) -> Option<Route> {
         let Subject::Node(id) = subject else { return None };
         let until = self.exposure.removed_nodes.get(id).map_or(FOREVER, |node| node.at);

@@ -39,6 +39,15 @@ pub(super) struct Reach {
     operator: Option<Route>,
 }
 
+/// A route to a place where a value could be obtained.
+struct Candidate<'a> {
+    route: &'a Route,
+    /// When the route led to the value.
+    period: Span,
+    /// Why that is uncertain, if it is.
+    doubt: Option<&'static str>,
+}
+
 /// One way in which the subject had access.
 #[derive(Clone)]
 pub(super) struct Route {
@@ -61,6 +70,8 @@ impl State {
                 return reach;
             }
         };
+
+        // Search breadth first. The subject also had whatever is open to anyone.
         let start = Route { span: Span::since(since), reason: Arc::default() };
         let mut queue = VecDeque::from([(party, start.clone()), (Party::Anyone, start.clone())]);
         if let Subject::Identity(name) = subject {
@@ -71,24 +82,23 @@ impl State {
 
         while let Some((party, route)) = queue.pop_front() {
             let visits = reach.parties.entry(party.clone()).or_default();
+            // Visit a party again only for a period that no earlier visit has covered.
             if !visits.iter().any(|visit| visit.span.contains(route.span)) {
                 visits.push(route.clone());
                 queue.extend(reach.follow(self, &party, &route));
             }
         }
-        let gap = self.exposure.gap.iter().find(|gap| gap.acceptance.is_none());
-        reach.gap = gap.filter(|gap| since <= gap.span.until).map(|gap| {
+
+        // After a restore, any value from before the end of the gap may have been exposed.
+        if let Some(gap) = &self.exposure.gap
+            && gap.acceptance.is_none()
+            && since <= gap.span.until
+        {
             let text = format!("{UNSURE}: it existed between the backup and the restore");
-            Route {
-                span: Span::new(Timestamp::default(), gap.span.until),
-                reason: Arc::new(Reason {
-                    text,
-                    mentions: Vec::new(),
-                    is_gap: true,
-                    is_unsure: true,
-                }),
-            }
-        });
+            let reason = Reason { text, mentions: Vec::new(), is_gap: true, is_unsure: true };
+            let span = Span::new(Timestamp::default(), gap.span.until);
+            reach.gap = Some(Route { span, reason: Arc::new(reason) });
+        }
         reach
     }
 }
@@ -98,17 +108,20 @@ impl Reach {
     /// to.
     fn follow(&mut self, state: &State, party: &Party, route: &Route) -> Vec<(Party, Route)> {
         let mut next = Vec::new();
+        // `add_grants` follows the links of workloads.
         if party.workload().is_some() {
             return next;
         }
 
         for ((_, target), period) in state.exposure.links.of(party) {
             let Some(span) = route.span.overlap(period) else { continue };
+            // What the subject created or gave away keeps working after its own access has ended.
             let lasting = Span { until: period.until, ..span };
             match target {
                 Target::Cluster => {
                     let route = route.then(span, "was a manager", None).finished();
                     keep_latest(&mut self.cluster, &route);
+                    // The empty prefix matches every name.
                     self.permissions.entry(String::new()).or_default().push((Names::all(), route));
                 }
                 Target::Names(names, role) => self.add_permission(names, *role, route, span),
@@ -120,9 +133,11 @@ impl Reach {
                     };
                     next.push((to.clone(), route.toward(span, verb, to)));
                 }
+                Target::Created(to @ Party::Workload(_)) => {
+                    next.push((to.clone(), route.toward(lasting, "changed", to)));
+                }
                 Target::Created(to) => {
-                    let verb = to.workload().map_or("made a login for", |_| "changed");
-                    next.push((to.clone(), route.toward(lasting, verb, to)));
+                    next.push((to.clone(), route.toward(lasting, "made a login for", to)));
                 }
                 Target::Gift(holder, gift) if period.until <= state.clock => {
                     next.extend(self.add_gift(holder, gift, route, lasting));
@@ -229,7 +244,7 @@ impl Reach {
     ) -> Option<Arc<Reason>> {
         let mut doubtful = None;
         let mut gift = None;
-        for (route, period, doubt) in self.candidates(sighting) {
+        for Candidate { route, period, doubt } in self.candidates(sighting) {
             let Some(overlap) = route.span.overlap(period) else { continue };
             match doubt.or_else(|| overlap.is_merged.then_some(imprecision)) {
                 None if route.reason.is_unsure => gift = Some(route),
@@ -248,50 +263,42 @@ impl Reach {
         Some(Arc::new(Reason { text, is_unsure: true, ..Reason::clone(&route.reason) }))
     }
 
-    /// Returns the routes to a place, each with the period in which it led to the value, and the
-    /// reason why that is uncertain.
-    fn candidates(&self, sighting: &Sighting) -> Vec<(&Route, Span, Option<&'static str>)> {
+    /// Returns the permissions and then the grants that lead to a place.
+    fn candidates(&self, sighting: &Sighting) -> Vec<Candidate<'_>> {
         let name = &*sighting.name;
+        let period = sighting.span;
         let Some(id) = sighting.secret else {
-            let prefix = name.to_ascii_lowercase();
-            let permissions = self.permissions.values().flatten().filter(|(names, _)| {
-                let pattern = names.prefix().to_ascii_lowercase();
-                pattern.starts_with(&prefix) || prefix.starts_with(&pattern)
-            });
-            let workloads = self.parties.iter().filter(|(party, _)| party.workload().is_some());
-            let routes =
-                permissions.map(|(_, route)| route).chain(workloads.flat_map(|(_, routes)| routes));
-            return routes.map(|route| (route, sighting.span, Some(MERGED))).collect();
+            let routes = self.routes_to_prefix(name.to_ascii_lowercase());
+            return routes.map(|route| Candidate { route, period, doubt: Some(MERGED) }).collect();
         };
 
+        // A pattern's prefix is a whole name, ends with a separator, or is empty. Look up each of
+        // those, the longest first. Only paths are case-sensitive.
         let folded = if name.contains('/') { name.to_owned() } else { name.to_ascii_lowercase() };
-        let prefixes = folded.rmatch_indices(['/', '-', '_', '.']);
-        let prefixes = prefixes.filter_map(|(index, _)| folded.get(..=index));
-        let permissions = [folded.as_str()].into_iter().chain(prefixes).chain([""]);
-        let permissions = permissions.filter_map(|prefix| self.permissions.get(prefix)).flatten();
-        let permissions = permissions.filter(|(names, _)| names.covers(name));
+        let separators = folded.rmatch_indices(['/', '-', '_', '.']);
+        let parents = separators.filter_map(|(index, _)| folded.get(..=index));
+        let prefixes = [folded.as_str()].into_iter().chain(parents).chain([""]);
 
-        let grants =
-            self.grants.get(&id).into_iter().flatten().filter_map(
-                |(version, route)| match version {
-                    Some(VersionRef::Number(number)) => {
-                        let is_range = sighting.versions != (*number..=*number);
-                        let doubt = is_range.then_some(MERGED);
-                        sighting.versions.contains(number).then_some((route, sighting.span, doubt))
-                    }
-                    Some(VersionRef::Label(label)) if *label == VersionLabel::current() => {
-                        let current = sighting.current?;
-                        let doubt = current.is_merged.then_some("it was current more than once");
-                        Some((route, current, doubt))
-                    }
-                    Some(VersionRef::Label(_)) => {
-                        Some((route, sighting.span, Some("the grant follows another label")))
-                    }
-                    None => Some((route, sighting.span, Some(MERGED))),
-                },
-            );
+        let mut candidates = Vec::new();
+        for (names, route) in prefixes.filter_map(|prefix| self.permissions.get(prefix)).flatten() {
+            if names.covers(name) {
+                candidates.push(Candidate { route, period, doubt: None });
+            }
+        }
+        for (version, route) in self.grants.get(&id).into_iter().flatten() {
+            candidates.extend(Candidate::of_grant(route, version.as_ref(), sighting));
+        }
+        candidates
+    }
 
-        permissions.map(|(_, route)| (route, sighting.span, None)).chain(grants).collect()
+    /// Returns the routes that may lead to some secret whose name starts with a lowercase prefix.
+    fn routes_to_prefix(&self, prefix: String) -> impl Iterator<Item = &Route> {
+        let permissions = self.permissions.values().flatten().filter(move |(names, _)| {
+            let pattern = names.prefix().to_ascii_lowercase();
+            pattern.starts_with(&prefix) || prefix.starts_with(&pattern)
+        });
+        let workloads = self.parties.iter().filter(|(party, _)| party.workload().is_some());
+        permissions.map(|(_, route)| route).chain(workloads.flat_map(|(_, routes)| routes))
     }
 
     pub(super) fn could_add_workers(&self) -> Option<Route> {
@@ -342,6 +349,29 @@ impl Reach {
         }
         routes.sort_by_key(|(_, route)| route.span.until);
         routes.into_iter().collect()
+    }
+}
+
+impl<'a> Candidate<'a> {
+    /// Returns `None` if a grant of `version` cannot have delivered the value. The version is
+    /// unknown if the grant's history was merged.
+    fn of_grant(
+        route: &'a Route,
+        version: Option<&VersionRef>,
+        sighting: &Sighting,
+    ) -> Option<Self> {
+        let mut period = sighting.span;
+        let doubt = match version {
+            Some(VersionRef::Number(number)) if !sighting.versions.contains(number) => return None,
+            Some(VersionRef::Number(number)) if sighting.versions == (*number..=*number) => None,
+            Some(VersionRef::Number(_)) | None => Some(MERGED),
+            Some(VersionRef::Label(label)) if *label == VersionLabel::current() => {
+                period = sighting.current?;
+                period.is_merged.then_some("it was current more than once")
+            }
+            Some(VersionRef::Label(_)) => Some("the grant follows another label"),
+        };
+        Some(Self { route, period, doubt })
     }
 }
 

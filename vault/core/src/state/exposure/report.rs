@@ -87,11 +87,53 @@ impl State {
         since: Option<Timestamp>,
         now: Timestamp,
     ) -> Report {
-        let case = self.exposure.case_of(subject);
-        let case = case.filter(|case| since.is_none_or(|since| since == case.since));
-        let since = case.map_or_else(|| since.unwrap_or_default(), |case| case.since);
+        // A report on a different period does not continue the case.
+        let case = self
+            .exposure
+            .case_of(subject)
+            .filter(|case| since.is_none_or(|since| since == case.since));
+        let open_case = case.filter(|case| case.closed_at.is_none());
+        let since = case.map(|case| case.since).or(since).unwrap_or_default();
         let title = case.map_or_else(|| self.subject_title(subject), |case| case.title.clone());
 
+        let mut entries = self.find_entries(subject, since, case, now);
+        if open_case.is_some() && self.has_access(subject, now) {
+            let reason = Reason::plain("its access was restored while the case was open");
+            let remedy = format!("coffer exposure open {}", quoted(&title));
+            entries.push(Entry::for_cluster("cluster:access", ItemKind::Access, &reason, &remedy));
+        }
+
+        // Combine them with what the case has recorded, and keep the items that were not found
+        // again.
+        let mut stored: BTreeMap<_, _> = case.iter().flat_map(|case| &case.items).collect();
+        for entry in &mut entries {
+            if let Some(stored) = stored.remove(&entry.item.key) {
+                merge_item(stored, entry);
+            }
+            normalize(&mut entry.item);
+        }
+        entries.extend(stored.into_values().map(|item| self.vanished(item, now)));
+
+        let reference =
+            open_case.map_or_else(|| quoted(&title), |case| format!("case:{}", case.number));
+        for entry in &mut entries {
+            self.update_entry(entry, &reference, now);
+            if entry.item.state.is_closed() {
+                entry.remedy.clear();
+            }
+        }
+        Report { subject: subject.clone(), title, since, case: case.cloned(), entries }.sorted()
+    }
+
+    /// Lists what a subject could have obtained since a time, and what it has left behind.
+    fn find_entries(
+        &self,
+        subject: &Subject,
+        since: Timestamp,
+        case: Option<&Case>,
+        now: Timestamp,
+    ) -> Vec<Entry> {
+        // Variables lead to more workloads, so follow them before adding the workloads' grants.
         let mut reach = self.reach_without_grants(subject, since);
         let reviews = self.follow_variables(subject, &mut reach, case);
         reach.add_grants(&self.exposure.links);
@@ -108,26 +150,7 @@ impl State {
             let state = if leftover.is_frozen { ItemState::Frozen } else { ItemState::Active };
             entries.push(Entry::new(Item { state, ..item }, leftover.remedy));
         }
-        let open_case = case.filter(|case| case.closed_at.is_none());
-        if open_case.is_some() && self.has_access(subject, now) {
-            let reason = Reason::plain("its access was restored while the case was open");
-            let remedy = format!("coffer exposure open {}", quoted(&title));
-            entries.push(Entry::for_cluster("cluster:access", ItemKind::Access, &reason, &remedy));
-        }
-        let mut stored: BTreeMap<_, _> = case.iter().flat_map(|case| &case.items).collect();
-        for entry in &mut entries {
-            merge_item(stored.remove(&entry.item.key).map(AsRef::as_ref), entry);
-        }
-        entries.extend(stored.into_values().map(|item| self.vanished(item, now)));
-        let reference =
-            open_case.map_or_else(|| quoted(&title), |case| format!("case:{}", case.number));
-        for entry in &mut entries {
-            self.update_entry(entry, &reference, now);
-            if entry.item.state.is_closed() {
-                entry.remedy.clear();
-            }
-        }
-        Report { subject: subject.clone(), title, since, case: case.cloned(), entries }.sorted()
+        entries
     }
 
     /// Returns the report on a case. That of a closed case no longer changes.
@@ -142,8 +165,9 @@ impl State {
 
     /// Returns the changes that bring an open case up to date with its report.
     ///
-    /// A writer who guesses an exposed value makes a duplicate, and can count the log entries between
-    /// her own. So the caller decides how many entries duplicates get, whether or not there are any.
+    /// A writer who guesses an exposed value makes a duplicate, and can count the log entries
+    /// between her own. So the caller decides how many entries duplicates get, whether or not there
+    /// are any.
     pub fn case_steps(
         &self,
         report: &Report,
@@ -155,19 +179,24 @@ impl State {
         };
 
         // A team could otherwise test a guess by watching whether its case closes.
-        let is_tracked = |item: &&Item| !case.is_by_team || item.kind != ItemKind::Duplicate;
-        let items = || report.entries.iter().map(|entry| &entry.item).filter(is_tracked);
-        let is_finished = items().all(|item| item.state.is_closed());
+        let mut items: Vec<_> = report.entries.iter().map(|entry| &entry.item).collect();
+        if case.is_by_team {
+            items.retain(|item| item.kind != ItemKind::Duplicate);
+        }
+        let is_finished = items.iter().all(|item| item.state.is_closed());
 
+        // An item that is not stored yet has the index 0.
         let capacity = self.item_limit(case).saturating_sub(case.items.len());
-        let new = items().filter(|item| item.index == 0).take(capacity);
-        let changed =
-            items().filter(|item| case.items.get(&item.key).is_some_and(|old| **old != **item));
-        let is_all = is_finished || duplicates == Duplicates::All;
+        let new = items.iter().copied().filter(|item| item.index == 0).take(capacity);
+        let changed = items
+            .iter()
+            .copied()
+            .filter(|item| case.items.get(&item.key).is_some_and(|old| **old != **item));
+        let records_duplicates = is_finished || duplicates == Duplicates::All;
         let (recorded, mut deferred): (Vec<_>, Vec<_>) = changed
             .chain(new)
             .cloned()
-            .partition(|item| is_all || item.kind != ItemKind::Duplicate);
+            .partition(|item| records_duplicates || item.kind != ItemKind::Duplicate);
 
         let batches = recorded.chunks(CASE_BATCH_MAX);
         let mut steps: Vec<_> =
@@ -177,7 +206,7 @@ impl State {
             steps.push(CaseAction::Record(case.number, deferred));
         }
 
-        let due = items().filter(|item| self.round_change(item, now).is_some());
+        let due = items.iter().filter(|item| self.round_change(item, now).is_some());
         steps.extend(due.map(|item| CaseAction::StartRound(case.number, item.key.to_string())));
         if is_finished {
             steps.push(CaseAction::Close(case.number));
@@ -239,6 +268,8 @@ impl State {
         Entry::new(item, "")
     }
 
+    /// Brings an entry's state, holders and remedy up to date. `case` is how a command refers to
+    /// its case.
     fn update_entry(&self, entry: &mut Entry, case: &str, now: Timestamp) {
         let item = &mut entry.item;
         if item.kind == ItemKind::Key && item.state == ItemState::Replaced {
@@ -256,17 +287,21 @@ impl State {
         let (state, holders) = self.assess(id, item);
         entry.holders = holders;
 
-        let is_back = state == ItemState::Exposed && item.state != ItemState::Accepted;
-        if item.state.is_closed() && !is_back {
+        // A closed item reopens if its value is current again, unless a person has accepted that.
+        let reopens = state == ItemState::Exposed && item.state != ItemState::Accepted;
+        if item.state.is_closed() && !reopens {
             return;
         }
 
         item.state = state;
-        let rotation = secret.and_then(|secret| secret.rotation()).filter(|_| state.is_closed());
-        item.closed = rotation.map(|rotation| {
+        item.closed = None;
+        // Without a person, only a rotation job can close a secret's item.
+        if state.is_closed()
+            && let Some(rotation) = secret.and_then(|secret| secret.rotation())
+        {
             let note = "the rotation job has replaced it on the server";
-            Signature::of_coffer(rotation.last_at.unwrap_or(now), note)
-        });
+            item.closed = Some(Signature::of_coffer(rotation.last_at.unwrap_or(now), note));
+        }
         entry.remedy = self.secret_remedy(item, case);
     }
 
@@ -306,46 +341,47 @@ impl Report {
 }
 
 /// Adds what a case has stored to an item that was just found.
-fn merge_item(stored: Option<&Item>, entry: &mut Entry) {
+fn merge_item(stored: &Item, entry: &mut Entry) {
     let item = &mut entry.item;
-    if let Some(stored) = stored {
-        let has_new_version = item.versions.iter().any(|number| !stored.versions.contains(number));
-        let has_new_value = has_new_version
-            && item
-                .fingerprints
-                .iter()
-                .any(|part| stored.fingerprints.binary_search(part).is_err());
-        let stays_closed = match stored.state {
-            ItemState::Confirmed => {
-                !has_new_value
-                    && stored.closed.iter().all(|closed| closed.at >= entry.exposed_until)
-            }
-            ItemState::Accepted => !has_new_value && item.kind != ItemKind::Gap,
-            ItemState::Disabled => item.is_secret() && !has_new_version,
-            ItemState::Exposed
-            | ItemState::Active
-            | ItemState::Frozen
-            | ItemState::Held
-            | ItemState::Replaced
-            | ItemState::Removed
-            | ItemState::Adopted => false,
-        };
+    let has_new_version = item.versions.iter().any(|number| !stored.versions.contains(number));
+    let has_new_value = has_new_version
+        && item.fingerprints.iter().any(|part| stored.fingerprints.binary_search(part).is_err());
 
-        if stays_closed {
-            item.state = stored.state;
-            item.closed.clone_from(&stored.closed);
+    // A decision covers only what had been exposed when it was made.
+    let stays_closed = match stored.state {
+        ItemState::Confirmed => {
+            !has_new_value && stored.closed.iter().all(|closed| closed.at >= entry.exposed_until)
         }
-        if item.is_secret() && !has_new_value && !stored.reason.is_gap {
-            item.reason = Arc::clone(&stored.reason);
-        }
+        ItemState::Accepted => !has_new_value && item.kind != ItemKind::Gap,
+        ItemState::Disabled => item.is_secret() && !has_new_version,
+        ItemState::Exposed
+        | ItemState::Active
+        | ItemState::Frozen
+        | ItemState::Held
+        | ItemState::Replaced
+        | ItemState::Removed
+        | ItemState::Adopted => false,
+    };
 
-        item.versions.extend(stored.versions.iter().rev().take(ITEM_VERSIONS_MAX));
-        item.fingerprints.extend(&stored.fingerprints);
-        item.rounds_left = stored.rounds_left;
-        item.is_forced = stored.is_forced;
-        item.index = stored.index;
+    if stays_closed {
+        item.state = stored.state;
+        item.closed.clone_from(&stored.closed);
+    }
+    // Keep the first explanation, unless it was only a restore's gap.
+    if item.is_secret() && !has_new_value && !stored.reason.is_gap {
+        item.reason = Arc::clone(&stored.reason);
     }
 
+    item.versions.extend(stored.versions.iter().rev().take(ITEM_VERSIONS_MAX));
+    item.fingerprints.extend(&stored.fingerprints);
+    item.rounds_left = stored.rounds_left;
+    item.is_forced = stored.is_forced;
+    item.index = stored.index;
+}
+
+/// Sorts an item's versions and fingerprints, which are searched by bisection, and limits the
+/// latter.
+fn normalize(item: &mut Item) {
     item.versions.sort_unstable();
     item.versions.dedup();
     item.fingerprints.sort_unstable();

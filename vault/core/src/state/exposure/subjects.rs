@@ -11,6 +11,9 @@ use crate::state::command::Refusal;
 use crate::state::{State, invalid, no_version};
 use crate::time::Timestamp;
 
+/// The number of subjects that the error for an ambiguous name lists.
+const CHOICES_NAMED: usize = 5;
+
 impl Permissions {
     /// Returns the report on `case:NUMBER`, or on a subject. It is not filtered for the caller yet.
     pub fn find_report(
@@ -40,35 +43,13 @@ impl Permissions {
             return self.find_version(state, name, version);
         }
 
-        let typed = reference.split_once(':');
-        let typed = typed.filter(|(kind, _)| ["identity", "token", "node"].contains(kind));
-        let (kind, name) = typed.unwrap_or(("", reference));
-        let may_see_people = self.require_some(Verb::See, Kind::Access);
-
-        let mut found = BTreeSet::new();
-        if ["", "identity"].contains(&kind) && may_see_people.is_ok() {
-            // An identity may have existed only between a backup and its restore.
-            let is_assumed = typed.is_some() && state.exposure.gap.is_some();
-            let name = IdentityName::parse(name).ok();
-            found.extend(
-                name.filter(|name| is_assumed || state.remembers(name)).map(Subject::Identity),
-            );
-        }
-
-        if ["", "token"].contains(&kind) && may_see_people.is_ok() {
-            let owner = state.token_identity(name);
-            found.extend(owner.map(|owner| Subject::Token(name.into(), owner)));
-        }
-
-        if ["", "node"].contains(&kind) && self.may(Verb::See, Kind::Node, "") {
-            let by_id = typed.and_then(|_| NodeId::parse(name).ok());
-            let ids = state.nodes_matching(name).filter(|id| by_id.is_none_or(|only| only == *id));
-            found.extend(ids.map(Subject::Node));
-        }
-
+        let mut found = self.matching_subjects(state, reference);
         if found.len() > 1 {
-            let choices: Vec<_> =
-                found.iter().take(5).map(|subject| state.describe_choice(subject)).collect();
+            let choices: Vec<_> = found
+                .iter()
+                .take(CHOICES_NAMED)
+                .map(|subject| state.describe_choice(subject))
+                .collect();
             return Err(invalid(format!(
                 "this name is ambiguous. Use one of: {}",
                 choices.join(", ")
@@ -78,7 +59,9 @@ impl Permissions {
             return Ok(subject);
         }
 
-        may_see_people?;
+        // Identities and tokens were not searched without this permission, so do not deny that one
+        // exists.
+        self.require_some(Verb::See, Kind::Access)?;
         let hint = state.exposure.gap.as_ref().map(|gap| {
             format!(
                 ". Note that {}. For an identity from that time, write identity:NAME",
@@ -89,6 +72,38 @@ impl Permissions {
             "no identity, token or node with this name exists or is known to have had access. For a leaked value, write SECRET@current or SECRET@VERSION{}",
             hint.unwrap_or_default()
         )).into())
+    }
+
+    /// Returns the visible identities, tokens and nodes that a reference could mean.
+    fn matching_subjects(&self, state: &State, reference: &str) -> BTreeSet<Subject> {
+        let (kind, name) = match reference.split_once(':') {
+            Some((kind @ ("identity" | "token" | "node"), name)) => (Some(kind), name),
+            Some(_) | None => (None, reference),
+        };
+        let may_see_people = self.require_some(Verb::See, Kind::Access).is_ok();
+        let mut found = BTreeSet::new();
+
+        if may_see_people && matches!(kind, None | Some("identity")) {
+            // An identity may have existed only between a backup and its restore.
+            let is_assumed = kind.is_some() && state.exposure.gap.is_some();
+            let name =
+                IdentityName::parse(name).ok().filter(|name| is_assumed || state.remembers(name));
+            found.extend(name.map(Subject::Identity));
+        }
+
+        if may_see_people && matches!(kind, None | Some("token")) {
+            let owner = state.token_identity(name);
+            found.extend(owner.map(|owner| Subject::Token(name.into(), owner)));
+        }
+
+        if self.may(Verb::See, Kind::Node, "") && matches!(kind, None | Some("node")) {
+            // A node chooses its hostname, so `node:ID` must not match one that imitates the ID.
+            let exact_id = kind.and_then(|_| NodeId::parse(name).ok());
+            let ids =
+                state.nodes_matching(name).filter(|id| exact_id.is_none_or(|only| only == *id));
+            found.extend(ids.map(Subject::Node));
+        }
+        found
     }
 
     fn find_version(&self, state: &State, name: &str, version: &str) -> Result<Subject, Refusal> {

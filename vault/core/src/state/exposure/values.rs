@@ -19,6 +19,7 @@ use crate::words::quoted;
 const DESTROYED: &str = "the version was destroyed";
 
 /// The place where the subject could have obtained a fingerprint's value.
+#[derive(Clone)]
 struct Source {
     name: Arc<str>,
     reason: Arc<Reason>,
@@ -64,6 +65,7 @@ impl Leaked {
 }
 
 impl SecretItems {
+    /// Adds a version to the item that its `kind` and `reason` call for.
     fn add(
         &mut self,
         secret: &Secret,
@@ -85,10 +87,11 @@ impl SecretItems {
         });
 
         let has_doubt = item.reason.is_unsure || reason.is_unsure;
-        // The current version matters most.
+        // An item shows one reason. Prefer the current version's, and any other to a restore's gap.
         if !reason.is_gap && (item.reason.is_gap || number == secret.current()) {
             item.reason = reason;
         }
+        // The reason that is shown must not hide a doubt about another version.
         if has_doubt && !item.reason.is_unsure {
             let reason = Arc::make_mut(&mut item.reason);
             reason.text = format!("{} ({UNSURE} for some of these versions)", reason.text);
@@ -104,39 +107,28 @@ impl State {
     /// Returns an item for each secret that has a value within the subject's reach, or a value that
     /// the case has recorded.
     pub(super) fn exposed_secrets(&self, reach: &Reach, case: Option<&Case>) -> Vec<Item> {
+        // First find the versions that the subject could reach, and collect their fingerprints.
         let mut leaked = Leaked::default();
         let mut secrets = Vec::new();
         for secret in self.secrets().iter() {
-            let mut items = SecretItems::default();
-            let stored = secret.versions.iter().filter(|version| version.sealed.value_len() > 0);
-            let stored = stored.map(|version| {
-                (Sighting::of(secret, version), version.form.fingerprints(), MERGED)
-            });
-            let lingering =
-                self.lingering_versions(secret).map(|sighting| (sighting, &[][..], DESTROYED));
-            let covered = stored.chain(lingering).filter_map(|(sighting, parts, doubt)| {
-                Some((reach.covers(&sighting, doubt)?, sighting, parts))
-            });
-            for (reason, sighting, parts) in covered {
-                leaked.add(parts, &sighting.name, &reason);
-                items.add(secret, ItemKind::Secret, reason, *sighting.versions.end(), parts);
-            }
-            secrets.push((secret.as_ref(), items));
+            secrets.push((secret.as_ref(), self.reached_versions(secret, reach, &mut leaked)));
+        }
+        // A deleted secret is listed only if it has a value that leaked.
+        for deleted in self.trash.oldest_first() {
+            secrets.push((&deleted.secret, SecretItems::default()));
         }
 
-        secrets.extend(
-            self.trash.oldest_first().map(|deleted| (&deleted.secret, SecretItems::default())),
-        );
-
+        // A value may also have been within reach under an earlier name, or in another secret.
         for (fingerprint, sightings) in &self.exposure.sightings.past {
             let covered = sightings
                 .iter()
                 .filter_map(|sighting| Some((sighting, reach.covers(sighting, MERGED)?)));
             if let Some((sighting, reason)) = covered.min_by_key(|(_, reason)| reason.is_gap) {
-                let name = sighting.secret.map_or_else(
-                    || format!("{}*", sighting.name).into(),
-                    |_| Arc::clone(&sighting.name),
-                );
+                let name = match sighting.secret {
+                    Some(_) => Arc::clone(&sighting.name),
+                    // A merged sighting has only the common prefix of its names.
+                    None => format!("{}*", sighting.name).into(),
+                };
                 leaked.add(&[*fingerprint], &name, &reason);
             }
         }
@@ -146,12 +138,30 @@ impl State {
             leaked.add(&item.fingerprints, &item.scope, &item.reason);
         }
 
+        // Then add every other version that has one of those fingerprints.
         leaked.sort();
         secrets
             .into_iter()
             .flat_map(|(secret, items)| follow_values(secret, items, &leaked))
-            .flatten()
             .collect()
+    }
+
+    /// Returns the items for a secret's versions that the subject could reach, and adds their
+    /// fingerprints to `leaked`.
+    fn reached_versions(&self, secret: &Secret, reach: &Reach, leaked: &mut Leaked) -> SecretItems {
+        let mut items = SecretItems::default();
+        for version in secret.versions.iter().filter(|version| version.sealed.value_len() > 0) {
+            let sighting = Sighting::of(secret, version);
+            let Some(reason) = reach.covers(&sighting, MERGED) else { continue };
+            let parts = version.form.fingerprints();
+            leaked.add(parts, &sighting.name, &reason);
+            items.add(secret, ItemKind::Secret, reason, *sighting.versions.end(), parts);
+        }
+        for sighting in self.lingering_versions(secret) {
+            let Some(reason) = reach.covers(&sighting, DESTROYED) else { continue };
+            items.add(secret, ItemKind::Secret, reason, *sighting.versions.end(), &[]);
+        }
+        items
     }
 
     /// Returns the destroyed versions that are still held, or that no round has disabled.
@@ -159,19 +169,24 @@ impl State {
     fn lingering_versions<'a>(&'a self, secret: &'a Secret) -> impl Iterator<Item = Sighting> {
         let destroyed = &secret.lifecycle().destroyed;
         let mut numbers = BTreeSet::new();
+        // Skip the lookups for a secret that has only ever had one version.
         if secret.next > 2 {
             numbers.extend(self.held_counts(secret.id).map(|holder| holder.version));
             numbers.extend(self.consumed_versions(secret.id).map(|held| held.version));
         }
 
-        let is_disabled =
-            |number| secret.rotation().is_some_and(|rotation| rotation.has_disabled(number));
-        numbers.extend(destroyed.keys().filter(|number| !is_disabled(**number)));
-        let gone = numbers.into_iter().filter(|number| {
+        let rotation = secret.rotation();
+        for &number in destroyed.keys() {
+            if !rotation.is_some_and(|rotation| rotation.has_disabled(number)) {
+                numbers.insert(number);
+            }
+        }
+        numbers.retain(|number| {
             (1..secret.next).contains(number) && secret.version(*number).is_none()
         });
 
-        gone.flat_map(move |number| {
+        numbers.into_iter().flat_map(move |number| {
+            // It is no longer known when the version was current, so assume the whole period.
             let created_at = destroyed.get(&number).copied().unwrap_or_default();
             let span = Span { is_merged: true, ..Span::since(created_at.min(self.clock)) };
             // The secret may have been renamed since.
@@ -201,6 +216,7 @@ impl State {
             item.versions.iter().all(|number| rotation.has_disabled(*number))
         });
 
+        // A frozen service keeps its versions, whatever its grants resolve to.
         let is_granted = secret.is_some_and(|secret| {
             let services = self.services_granted(id).filter(|service| !self.is_frozen(service.id));
             let grants = services.flat_map(|service| &service.spec.task.grants);
@@ -224,6 +240,7 @@ impl State {
 
     /// Returns the holders of an item's versions, each after the name of its service or volume.
     fn exposed_holders(&self, id: ObjectId, item: &Item) -> Vec<(String, Holder)> {
+        // Most secrets have no holders, and listing holders is expensive.
         if self.held_counts(id).next().is_none() && self.consumed_versions(id).next().is_none() {
             return Vec::new();
         }
@@ -232,6 +249,7 @@ impl State {
         let groups = if let Some(secret) = self.secrets().get(id) {
             self.holders(secret)
         } else {
+            // Look its holders up with an empty stand-in.
             let Ok(name) = SecretName::parse_stored(&item.scope) else { return Vec::new() };
             let meta = Meta { version_index: 0, created_at: self.clock, updated_at: self.clock };
             self.holders(&Secret::empty(id, meta, name))
@@ -263,73 +281,82 @@ impl State {
         let current = secret.and_then(|secret| secret.current_version());
         let is_object = current.is_some_and(|version| version.form.is_object());
 
-        match secret.and_then(|secret| Some((secret, secret.rotation()?))) {
-            Some((secret, _)) if self.round_waits_for(secret).is_some() => {
-                format!("coffer exposure rotate --force {case} {name}")
+        if let Some(secret) = secret
+            && let Some(rotation) = secret.rotation()
+        {
+            if self.round_waits_for(secret).is_some() {
+                return format!("coffer exposure rotate --force {case} {name}");
             }
-            Some((_, rotation))
-                if rotation.step != RoundStep::Idle || rotation.failure.is_some() =>
-            {
-                format!("coffer secret inspect --pretty {name}")
+            if rotation.step != RoundStep::Idle || rotation.failure.is_some() {
+                return format!("coffer secret inspect --pretty {name}");
             }
             // Rounds replace only the password, so other fields need a person.
-            Some(_) if has_had_rounds && is_exposed && is_object => {
-                format!("coffer secret edit {name}")
+            if has_had_rounds && is_exposed && is_object {
+                return format!("coffer secret edit {name}");
             }
-            Some((_, rotation))
-                if is_exposed || !has_had_rounds && rotation.schedule.job.is_some() =>
-            {
-                format!("coffer exposure rotate {case}")
+            let job_can_disable = !has_had_rounds && rotation.schedule.job.is_some();
+            if is_exposed || job_can_disable {
+                return format!("coffer exposure rotate {case}");
             }
-            _ if is_exposed => format!("coffer secret rotate {name}"),
-            _ if item.state == ItemState::Held && secret.is_some() => {
-                format!("coffer secret versions {name}")
-            }
-            _ => format!("coffer exposure confirm {case} {name}"),
+        }
+
+        if is_exposed {
+            format!("coffer secret rotate {name}")
+        } else if item.state == ItemState::Held && secret.is_some() {
+            format!("coffer secret versions {name}")
+        } else {
+            format!("coffer exposure confirm {case} {name}")
         }
     }
 }
 
 /// Adds the versions that have a leaked value to a secret's items, and returns those.
-fn follow_values(secret: &Secret, mut items: SecretItems, leaked: &Leaked) -> [Option<Item>; 3] {
+fn follow_values(secret: &Secret, mut items: SecretItems, leaked: &Leaked) -> Vec<Item> {
     for version in &secret.versions {
-        let item = &items.exposed;
-        if item.as_ref().is_some_and(|item| item.versions.contains(&version.number)) {
+        let exposed = items.exposed.as_ref();
+        if exposed.is_some_and(|item| item.versions.contains(&version.number)) {
             continue;
         }
-        let fingerprints = version.form.fingerprints();
-        // A copy's later versions do not have the fingerprints of its source.
-        let inherited = item
-            .as_ref()
-            .map(|item| Source { name: secret.name.shared(), reason: Arc::clone(&item.reason) });
-        let matches = fingerprints.iter().filter_map(|fingerprint| {
-            let is_inherited =
-                item.as_ref().is_some_and(|item| item.fingerprints.contains(fingerprint));
-            let source = leaked.source(*fingerprint);
-            Some((*fingerprint, source.or_else(|| inherited.as_ref().filter(|_| is_inherited))?))
-        });
 
-        // What a team sees of its item must not depend on the values of other teams.
+        let fingerprints = version.form.fingerprints();
+        let mut matches = Vec::new();
+        for &part in fingerprints {
+            if let Some(source) = leaked.source(part) {
+                matches.push((part, source.clone()));
+            } else if let Some(item) = exposed.filter(|item| item.fingerprints.contains(&part)) {
+                // A copy's later versions do not have the fingerprints of its source.
+                let reason = Arc::clone(&item.reason);
+                matches.push((part, Source { name: secret.name.shared(), reason }));
+            }
+        }
+
+        // Unrelated secrets can share a portable fingerprint. Such a match goes into a separate
+        // item, because what a team sees must not depend on the values of other teams.
         let (portable, related): (Vec<_>, Vec<_>) =
-            matches.partition(|(part, _)| part.is_portable());
-        let parts_of = |matches: &[(Fingerprint, _)]| {
-            matches.iter().map(|(part, _)| *part).collect::<Vec<_>>()
-        };
+            matches.into_iter().partition(|(part, _)| part.is_portable());
+        // Prefer a source that is more than a restore's gap, and then a match of the whole value.
         let best =
             related.iter().min_by_key(|(part, source)| (source.reason.is_gap, !part.is_whole()));
         if let Some((best, source)) = best {
-            let parts = if best.is_whole() { fingerprints.to_vec() } else { parts_of(&related) };
+            let parts: Vec<_> = related.iter().map(|(part, _)| *part).collect();
+            let parts = if best.is_whole() { fingerprints } else { &parts };
             let reason = explain(secret, version, *best, source);
-            items.add(secret, ItemKind::Secret, reason, version.number, &parts);
+            items.add(secret, ItemKind::Secret, reason, version.number, parts);
         } else if let Some((first, source)) = portable.first() {
+            let parts: Vec<_> = portable.iter().map(|(part, _)| *part).collect();
             let reason = explain(secret, version, *first, source);
-            items.add(secret, ItemKind::Duplicate, reason, version.number, &parts_of(&portable));
+            items.add(secret, ItemKind::Duplicate, reason, version.number, &parts);
         }
     }
-    if let Some((gap, exposed)) = items.gap.as_mut().zip(items.exposed.as_ref()) {
+
+    // A version that is known to be exposed is not listed again for the gap.
+    let SecretItems { exposed, duplicate, mut gap } = items;
+    if let Some(gap) = &mut gap
+        && let Some(exposed) = &exposed
+    {
         gap.versions.retain(|number| !exposed.versions.contains(number));
     }
-    [items.exposed, items.duplicate, items.gap.filter(|gap| !gap.versions.is_empty())]
+    [exposed, duplicate, gap.filter(|gap| !gap.versions.is_empty())].into_iter().flatten().collect()
 }
 
 fn explain(secret: &Secret, version: &Version, found: Fingerprint, source: &Source) -> Arc<Reason> {

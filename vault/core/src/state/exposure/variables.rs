@@ -31,7 +31,8 @@ pub(super) fn variable_sources(spec: &TaskSpec) -> impl Iterator<Item = Names> {
 }
 
 impl State {
-    /// Adds those workloads to a subject's reach, and returns the items that ask for the reviews.
+    /// Adds the workloads whose variables the subject could have written to its reach, and returns
+    /// an entry for each source of variables that a person must review.
     pub(super) fn follow_variables(
         &self,
         subject: &Subject,
@@ -47,11 +48,11 @@ impl State {
 
             let key = format!("{VARIABLES_PREFIX}{source}");
             let item = case.and_then(|case| case.items.get(key.as_str()));
+            // The exposure lasts until a review, which counts only once the subject cannot write.
             let review =
                 item.filter(|item| item.state.is_settled()).and_then(|item| item.closed.as_ref());
-            let until = review.map(|review| review.at).filter(|at| *at >= writing.until);
-
-            let lasting = Span::new(writing.from, until.unwrap_or(FOREVER));
+            let reviewed_at = review.map(|review| review.at).filter(|at| *at >= writing.until);
+            let lasting = Span::new(writing.from, reviewed_at.unwrap_or(FOREVER));
             if let Some(span) = lasting.overlap(period) {
                 let verb = format!("{UNSURE}: could set a variable of");
                 let start = Route { span, reason: Arc::default() };

@@ -169,8 +169,8 @@ impl State {
     }
 
     /// Records the outcome of a canary if the change from `before` to `after` ends one, and returns
-    /// that outcome as event attributes. The recorded result is `Passed` if an operator has activated
-    /// the version. In any other case it is the `otherwise` argument.
+    /// that outcome as event attributes. The recorded result is `Passed` if an operator has
+    /// activated the version. In any other case it is the `otherwise` argument.
     pub(in crate::state) fn note_canary_end(
         &mut self,
         stamp: &Stamp,

@@ -11,7 +11,7 @@ use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::wipe_stack;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Action, Refusal};
-use coffer_core::state::{AcmePlan, State};
+use coffer_core::state::{AcmePlan, AcmeUpdate, State};
 use coffer_core::workload::Requester;
 use coffer_os::entropy;
 use coffer_pki::acme::{Jws, Nonce, Problem};
@@ -175,7 +175,7 @@ impl Manager {
         state: &State,
         change: ClientChange,
     ) -> Result<AcmeReply, CertError> {
-        let (_, key, reply) = state.acme_after(&change)?;
+        let AcmeUpdate { key, reply, .. } = state.acme_after(&change)?;
         match change.step {
             // This was counted before signing.
             ClientStep::Finalize { .. } => {}
