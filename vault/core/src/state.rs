@@ -658,6 +658,11 @@ fn no_version(class: Class, object: &Secret, version: &VersionRef) -> Refusal {
     Refusal::NoVersion { kind: class.into(), name, version }
 }
 
+fn version_needed(class: Class, object: &Secret, number: u32, reason: &str) -> Refusal {
+    let name = object.name.clone();
+    Refusal::VersionNeeded { kind: class.into(), name, number, reason: reason.to_owned() }
+}
+
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]

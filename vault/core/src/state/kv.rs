@@ -40,36 +40,29 @@ impl State {
     /// `SecretAction`, but the first one identifies the secret by name, so that a denial is never
     /// reported as "not found".
     pub(super) fn required_permissions_for_kv(&self, action: &KvAction) -> Vec<RequiredPermission> {
-        let (verb, key, extra) = match action {
-            KvAction::Put(put) => {
-                let ids = [put.key.id].into_iter();
-                let mut extra = self.needs_to_switch(Class::Secret, ids);
-                if put
-                    .origin
-                    .is_some_and(|origin| origin.is_destroyed || origin.deleted_at.is_some())
-                {
-                    extra.push(RequiredPermission::new(
-                        Verb::Remove,
-                        Kind::Secret,
-                        put.key.name.shared(),
-                    ));
-                }
-                (Verb::Write, &put.key, extra)
-            }
-            KvAction::Configure(key, ..) => {
-                (Verb::Write, key, self.needs_to_update(Class::Secret, key.id))
-            }
-            KvAction::Mark(key, ..) | KvAction::Remove(key) => {
-                (Verb::Remove, key, Vec::from_iter(self.need_for_api_secret(key.id)))
-            }
+        let (verb, key) = match action {
+            KvAction::Put(put) => (Verb::Write, &put.key),
+            KvAction::Configure(key, ..) => (Verb::Write, key),
+            KvAction::Mark(key, ..) | KvAction::Remove(key) => (Verb::Remove, key),
             KvAction::ConfigureMount(change) => return vec![change.name.permission(Verb::Write)],
             KvAction::Unmount(name, _) => return vec![name.permission(Verb::Remove)],
         };
-        let secret_permission = RequiredPermission::new(verb, Kind::Secret, key.name.shared());
-        [secret_permission]
-            .into_iter()
-            .chain(extra.into_iter().filter(|need| need.id != Some(key.id)))
-            .collect()
+        let by_name = |verb| RequiredPermission::new(verb, Kind::Secret, key.name.shared());
+        let mut needs = vec![by_name(verb)];
+
+        if let KvAction::Put(put) = action {
+            needs.extend(self.needs_to_switch(Class::Secret, [key.id].into_iter()));
+            // Importing a version as deleted or destroyed amounts to removing it.
+            if put.origin.is_some_and(|origin| origin.is_destroyed || origin.deleted_at.is_some()) {
+                needs.push(by_name(Verb::Remove));
+            }
+        } else {
+            needs.extend(self.need_for_api_secret(key.id));
+        }
+
+        // The permission by name replaces the one by ID.
+        needs.retain(|need| need.id != Some(key.id));
+        needs
     }
 
     /// Returns the memory that an action adds.
@@ -118,6 +111,8 @@ impl State {
         let Put { key, number, sealed, form, cas, origin } = put;
         self.refuse_old_keys([&sealed])?;
         let before = self.secret_at(stamp, &key)?;
+
+        // An import keeps its version number, so it may skip some.
         if origin.is_some() {
             import::require_unused(&before, number)?;
         } else if number != before.next {
@@ -125,8 +120,7 @@ impl State {
         }
         self.require_replaceable(&before, cas)?;
 
-        let id = key.id;
-        let version = NewVersion::activated(id, number, sealed, form);
+        let version = NewVersion::activated(key.id, number, sealed, form);
         let mut secret = self.with_version(stamp, Class::Secret, &before, version)?;
 
         if let Some(origin) = origin {
@@ -138,7 +132,7 @@ impl State {
         }
 
         self.store(stamp, &key, secret);
-        Ok(Outcome::Rotated(vec![(id, number)]))
+        Ok(Outcome::Rotated(vec![(key.id, number)]))
     }
 
     /// Checks the conditions for a write. Clients match on the text of the check-and-set errors.

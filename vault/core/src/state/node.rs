@@ -34,42 +34,23 @@ impl State {
         let id = node.id;
 
         if let Some(existing) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
-            let is_same = (existing.role, existing.token) == (node.role, node.token);
-            let existing_id = existing.id.object();
-            return if is_same {
-                Ok(Outcome::Created(vec![existing_id]))
-            } else {
-                Err(Refusal::KeyTaken)
-            };
+            if existing.role != node.role || existing.token != node.token {
+                return Err(Refusal::KeyTaken);
+            }
+            return Ok(Outcome::Created(vec![existing.id.object()]));
         }
 
-        let token = node.token.and_then(|token| self.tokens.get(token));
-        // The manager that proposed a dormant ID has checked the claim to it.
-        let claimed = self.restore.is_dormant(id).then_some(id);
-        if let Some(returning_id) = token.and_then(|token| token.returning).or(claimed) {
+        // A token from `node reenroll` lets the machine take over an existing record.
+        if let Some(returning_id) = node.token.and_then(|token| self.tokens.get(token)?.returning) {
             return self.readmit_node(stamp, returning_id, node);
         }
+        // The manager that proposed a dormant ID has checked the claim to it.
+        if self.restore.is_dormant(id) {
+            return self.readmit_node(stamp, id, node);
+        }
 
-        if self.nodes.contains(&id) || self.removed.contains_key(&id) {
-            return Err(Refusal::NameTaken { kind: ObjectKind::Node, name: id.to_string() });
-        }
-        if node.role == Role::Manager && node.engine.is_some() {
-            return Err(Refusal::NodeIsEngine { id });
-        }
-        if self.nodes.len() >= NODES_MAX {
-            return Err(Refusal::TooManyNodes { max: NODES_MAX });
-        }
-        if node.role == Role::Manager && self.pending_actions.manager_token.is_some() {
-            // Wait until the manager token has been rotated. Otherwise a removed manager could
-            // rejoin with the token that it knew.
-            return Err(Refusal::TokenChanges);
-        }
-        self.refuse_signer(node.trust.issuer)?;
-
-        if let Some(token) = node.token {
-            self.tokens.spend(token, node.role, stamp.at)?;
-        }
-        self.track_join(id, node.token);
+        self.require_admissible(&node)?;
+        self.redeem_token(stamp, id, &node)?;
 
         // Only a worker's self-reported attributes need confirmation. A manager has every secret
         // anyway, so its first description of itself is trusted.
@@ -89,6 +70,36 @@ impl State {
         Ok(Outcome::Created(vec![id.object()]))
     }
 
+    fn require_admissible(&self, node: &Node) -> Result<(), Refusal> {
+        let id = node.id;
+        if self.nodes.contains(&id) || self.removed.contains_key(&id) {
+            return Err(Refusal::NameTaken { kind: ObjectKind::Node, name: id.to_string() });
+        }
+        if node.role == Role::Manager && node.engine.is_some() {
+            return Err(Refusal::NodeIsEngine { id });
+        }
+        if self.nodes.len() >= NODES_MAX {
+            return Err(Refusal::TooManyNodes { max: NODES_MAX });
+        }
+        if node.role == Role::Manager && self.pending_actions.manager_token.is_some() {
+            // Wait until the manager token has been rotated. Otherwise a removed manager could
+            // rejoin with the token that it knew.
+            return Err(Refusal::TokenChanges);
+        }
+        Ok(())
+    }
+
+    /// Checks who signed a joining node's certificate, and counts the use of its token. This must
+    /// be the last step of a join that can fail.
+    fn redeem_token(&mut self, stamp: &Stamp, id: NodeId, node: &Node) -> Result<(), Refusal> {
+        self.refuse_signer(node.trust.issuer)?;
+        if let Some(token) = node.token {
+            self.tokens.spend(token, node.role, stamp.at)?;
+        }
+        self.track_join(id, node.token);
+        Ok(())
+    }
+
     /// Rejects a new node if the cluster is full, or if the remaining slots are reserved for
     /// managers. This check runs before a certificate is issued. When the log entry is applied,
     /// only the overall limit is checked.
@@ -97,7 +108,7 @@ impl State {
             Role::Worker => NODES_MAX.saturating_sub(NODES_FOR_MANAGERS),
             Role::Manager => NODES_MAX,
         };
-        if self.nodes.len() >= max { Err(Refusal::TooManyNodes { max }) } else { Ok(()) }
+        (self.nodes.len() < max).ok_or(Refusal::TooManyNodes { max })
     }
 
     /// Restores the identity of a worker that lost its files, or whose cluster was restored. Its
@@ -113,21 +124,20 @@ impl State {
             return Err(Refusal::NodeIsManager { id });
         }
 
-        self.refuse_signer(node.trust.issuer)?;
-        if let Some(token) = node.token {
-            self.tokens.spend(token, node.role, stamp.at)?;
-        }
+        self.redeem_token(stamp, id, &node)?;
 
-        self.track_join(id, node.token);
         if let Some(record) = self.restore.nodes.get_mut(&id) {
+            // This is now the only claim, which also settles any dispute over the record.
             record.claims = 1;
             self.removed.remove(&id);
             self.assign_missed_removals(stamp, id);
         }
 
+        // Revoke first, or the new certificate would be revoked with the old ones.
         self.revoke_certificates(stamp.at, id, None);
         self.record_issued(stamp.at, &node.certificate);
 
+        // Keep what operators have set, such as labels, and replace the credentials.
         let returned = Node {
             status: NodeStatus::Down,
             level: node.level,
@@ -182,6 +192,8 @@ impl State {
         }
     }
 
+    /// Records a node's new certificate. `proven_key` is the key that it authenticated with, which
+    /// stays valid until the node has used the new one.
     pub(super) fn renew_node(
         &mut self,
         stamp: &mut Stamp,
@@ -189,7 +201,7 @@ impl State {
         issued: Issued,
         proven_key: Option<KeyPin>,
     ) -> Result<Outcome, Refusal> {
-        let node = self.require_node(id)?;
+        let mut node = self.require_node(id)?;
         if node.role != issued.role {
             return Err(Refusal::RoleChanged { id });
         }
@@ -208,22 +220,23 @@ impl State {
             None => node.pins.clone(),
         };
 
-        self.detect_cluster_downtime(stamp.at, &node);
+        // The newest key comes last.
         pins.retain(|pin| *pin != issued.pin);
         pins.push(issued.pin);
         let surplus = pins.len().saturating_sub(PINS_MAX);
         pins.drain(..surplus);
 
-        let Issued { certificate, expiry_secs: certificate_expiry_secs, request, issuer, .. } =
-            issued;
-        self.record_issued(stamp.at, &certificate);
+        // This needs the expiry of the old certificate.
+        self.detect_cluster_downtime(stamp.at, &node);
+        self.record_issued(stamp.at, &issued.certificate);
 
-        let engine = node.engine.as_ref().map(|_| Engine { request });
-        let trust = NodeTrust { issuer, renewal_requested_secs: None, ..node.trust };
-        let raft_peer =
-            RaftPeer { is_key_due: node.raft_peer.peer_key.is_some(), ..node.raft_peer };
-        let mut node =
-            Node { raft_peer, pins, certificate, certificate_expiry_secs, engine, trust, ..node };
+        node.pins = pins;
+        node.certificate = issued.certificate;
+        node.certificate_expiry_secs = issued.expiry_secs;
+        node.engine = node.engine.map(|_| Engine { request: issued.request });
+        node.raft_peer.is_key_due = node.raft_peer.peer_key.is_some();
+        node.trust.issuer = issued.issuer;
+        node.trust.renewal_requested_secs = None;
         node.trust.rejoin_deadline_secs = deadline_after_issue(&node, stamp.at.secs());
         self.change_node(stamp, node);
         Ok(Outcome::Done)
@@ -316,6 +329,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Changes a node's role, availability or labels. Fields that the update leaves out are kept.
     pub(super) fn update_node(
         &mut self,
         stamp: &mut Stamp,
@@ -325,22 +339,27 @@ impl State {
         if update.expected.is_some_and(|expected| expected != node.meta.version_index) {
             return Err(Refusal::OutOfSequence);
         }
+
+        // `desired_role` accounts for a demotion in progress, which an unrelated update must not
+        // cancel.
         let role = update.role.unwrap_or_else(|| node.desired_role());
-        let node = self.with_desired_role(stamp, node, role)?;
-        let availability = update.availability.unwrap_or(node.availability);
-        let labels = update.labels.unwrap_or_else(|| node.labels.clone());
-        let changed = Node { availability, labels, ..node };
-        self.change_node(stamp, changed);
+        let mut node = self.with_desired_role(stamp, node, role)?;
+        node.availability = update.availability.unwrap_or(node.availability);
+        node.labels = update.labels.unwrap_or(node.labels);
+
+        self.change_node(stamp, node);
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
 
+    /// Removes a worker, and revokes its certificates. A reachable one is removed only by force.
     pub(super) fn remove_node(
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
         is_forced: bool,
     ) -> Result<Outcome, Refusal> {
+        // The restore has already revoked a dormant node's certificates.
         if let Some(node) = self.dormant_record(id) {
             self.restore.nodes.remove(&id);
             stamp.record_node_event(EventAction::Remove, &node);
@@ -359,8 +378,9 @@ impl State {
         self.nodes.remove(&id);
         self.track_removal(&node, is_forced);
         self.restore.nodes.remove(&id);
-
         self.volume_reports.set(id, VolumeReport::default());
+
+        // Remember the node for as long as it could present its certificate.
         self.prune_removed_nodes(self.trusted_time(stamp.at).secs());
         self.removed.insert(id, node.certificate_expiry_secs);
 
@@ -379,6 +399,7 @@ impl State {
         }
     }
 
+    /// Makes one node the only manager. The others become workers that have no valid key.
     pub(super) fn force_new_cluster(&mut self, stamp: &mut Stamp, survivor_id: NodeId) -> Outcome {
         let others: Vec<_> =
             self.managers().filter(|node| node.id != survivor_id).cloned().collect();
@@ -401,6 +422,7 @@ impl State {
             self.nodes.insert(Node { raft_peer: RaftPeer::default(), ..survivor });
         }
 
+        // The lost managers knew every key, and the join tokens for managers.
         self.handle_manager_loss(stamp.index);
         self.tokens.revoke_all(stamp.at, Some(Role::Manager));
         self.track_everything();

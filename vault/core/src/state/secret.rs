@@ -20,10 +20,8 @@ use super::consul_kv::check_key_settings;
 use super::secret::canaries::require_untried;
 use super::secret::expiry::ExpiryIndex;
 use super::secret::granted_files::refuse_object_template;
-use super::{Stamp, State, no_version, not_found};
-use crate::cluster::Cluster;
-use crate::consul_kv;
-use crate::consul_kv::is_key;
+use super::{Stamp, State, no_version, not_found, version_needed};
+use crate::consul_kv::{self, is_key};
 use crate::id::ObjectId;
 use crate::keys::seal::{Epoch, Kind, Sealed};
 use crate::limits::VERSION_LABELS_MAX;
@@ -87,6 +85,7 @@ impl SecretTable {
         self.by_epoch.range(..epoch.0).map(|(_, count)| *count).fold(0, u64::saturating_add)
     }
 
+    /// Adds or replaces an object, and updates the indexes and totals.
     pub(super) fn insert(&mut self, object: Secret) {
         self.memory_bytes = self.memory_bytes.saturating_add(object.memory_bytes());
         self.by_prefix.add(&object);
@@ -106,6 +105,7 @@ impl SecretTable {
             self.canaries.remove(&object.id);
         }
 
+        // Both records may have the same entry in `expiring`, so remove the old one first.
         let object = Arc::new(object);
         if let Some(before) = self.table.insert(object.id, Arc::clone(&object)) {
             self.subtract_from_totals(&before);
@@ -188,30 +188,9 @@ impl State {
         class: Class,
         objects: Vec<NewObject>,
     ) -> Result<Outcome, Refusal> {
-        self.refuse_old_keys(objects.iter().map(|object| &object.sealed))?;
-
         // Validate everything before making any change, so that the command is atomic.
-        let values = self.values(class);
-        let mut names = BTreeSet::new();
-        let mut seen_ids = BTreeSet::new();
-        for object in &objects {
-            // Reject duplicate IDs. IDs are random, but a duplicate would overwrite another object.
-            if values.table.get(object.id).is_some() || !seen_ids.insert(object.id) {
-                return Err(Refusal::OutOfSequence);
-            }
-            refuse_object_template(object.is_template, &object.form)?;
-            check_key_settings(class, &object.name, object.is_template, object.limit)?;
-            consul_kv::refuse_secret(class, &object.name)?;
-
-            let folded = object.name.folded();
-            let is_taken = values.table.by_name(&folded).is_some();
-            #[cfg(any(test, feature = "planted"))]
-            let is_taken = is_taken && !planted::on(Bug::DuplicateNameCheckSkipped);
-            if is_taken || !names.insert(folded) {
-                let name = object.name.to_string();
-                return Err(Refusal::NameTaken { kind: class.into(), name });
-            }
-        }
+        self.refuse_old_keys(objects.iter().map(|object| &object.sealed))?;
+        self.require_creatable(class, &objects)?;
 
         let ids = objects.iter().map(|object| object.id).collect();
         stamp.audit_expiry(objects.iter().map(|object| object.expiry));
@@ -224,10 +203,39 @@ impl State {
             self.prepare_key_write(stamp, class, &mut object);
             self.put_object(class, Secret { labels, limit, is_template, ..object });
         }
-
         Ok(Outcome::Created(ids))
     }
 
+    /// Rejects new objects that are invalid, or that conflict with existing ones or with each
+    /// other.
+    fn require_creatable(&self, class: Class, objects: &[NewObject]) -> Result<(), Refusal> {
+        let table = self.of_class(class);
+        let mut names = BTreeSet::new();
+        let mut ids = BTreeSet::new();
+        for object in objects {
+            // IDs are random, but a duplicate would overwrite another object.
+            if table.get(object.id).is_some() || !ids.insert(object.id) {
+                return Err(Refusal::OutOfSequence);
+            }
+            refuse_object_template(object.is_template, &object.form)?;
+            check_key_settings(class, &object.name, object.is_template, object.limit)?;
+            consul_kv::refuse_secret(class, &object.name)?;
+
+            let folded = object.name.folded();
+            let is_taken = table.by_name(&folded).is_some();
+            #[cfg(any(test, feature = "planted"))]
+            let is_taken = is_taken && !planted::on(Bug::DuplicateNameCheckSkipped);
+            if is_taken || !names.insert(folded) {
+                return Err(Refusal::NameTaken {
+                    kind: class.into(),
+                    name: object.name.to_string(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Destroys a config, or moves a secret to the trash, unless it is in use.
     pub(super) fn remove_secret(
         &mut self,
         stamp: &mut Stamp,
@@ -235,6 +243,8 @@ impl State {
         id: ObjectId,
     ) -> Result<Outcome, Refusal> {
         let object = Arc::clone(self.values(class).get(id)?);
+
+        // A service that only follows the object's folder simply loses the file.
         let users = self.services_granted(id).filter(|service| !service.spec.only_follows(id));
         let mut services: Vec<_> = users.map(|service| service.spec.listed_name()).collect();
         services.sort();
@@ -256,6 +266,8 @@ impl State {
 
         self.canary_outcomes.remove(&id);
         self.canary_authors.remove(&id);
+
+        // Tasks that are stopping may still hold it, and their nodes must delete the files.
         if self.held_counts(id).next().is_some() {
             self.delivery_index = stamp.index;
         }
@@ -263,6 +275,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Adds a version to each object. Nothing is stored unless all of them are accepted.
     pub(super) fn rotate_secrets(
         &mut self,
         stamp: &mut Stamp,
@@ -282,6 +295,7 @@ impl State {
             if version.expected.is_some_and(|index| index != object.meta.version_index) {
                 return Err(Refusal::OutOfSequence);
             }
+            // The value was sealed for its number, so the manager must seal it again.
             if version.number != object.next {
                 return Err(Refusal::NumberTaken);
             }
@@ -326,13 +340,12 @@ impl State {
         }
 
         if object.tags.len() > VERSION_LABELS_MAX {
-            let kind = class.into();
-            let name = object.name;
-            return Err(Refusal::TooManyLabels { kind, name });
+            return Err(Refusal::TooManyLabels { kind: class.into(), name: object.name });
         }
 
         self.protect_grants(class, before, &object)?;
         self.protect_standby(before, &object)?;
+        // Record the moves first. They show which old versions may still be on their way to a task.
         object.record_moves(before, stamp.index);
         self.drop_old(class, &mut object);
         Ok(object)
@@ -355,33 +368,36 @@ impl State {
         self.grants_of(id).any(Grant::is_standby)
     }
 
+    /// Makes the versions current or, unless `canary_tasks` is 0, starts a canary with that many
+    /// tasks for each service.
     pub(super) fn activate_versions(
         &mut self,
         stamp: &mut Stamp,
         class: Class,
         targets: Vec<(ObjectId, VersionRef)>,
-        canary: u8,
+        canary_tasks: u8,
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
         reject_duplicate_ids(values, targets.iter().map(|(id, _)| *id))?;
 
         let mut changed = Vec::new();
         for (id, reference) in targets {
-            let mut object = Secret::clone(values.get(id)?);
-            object.refuse_during_round()?;
-            let number = object.resolve(&reference).map(|version| version.number);
-            let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
-            self.refuse_deleted(&object, number, stamp.at)?;
+            let before = values.get(id)?;
+            before.refuse_during_round()?;
+            let version = before.resolve(&reference);
+            let number = version.ok_or_else(|| no_version(class, before, &reference))?.number;
+            self.refuse_deleted(before, number, stamp.at)?;
 
-            if canary == 0 {
+            let mut object = Secret::clone(before);
+            if canary_tasks == 0 {
                 self.make_current(&mut object, number);
             } else {
                 require_untried(class, &object, number)?;
-                object.start_canary(canary, stamp.at);
+                object.start_canary(canary_tasks, stamp.at);
             }
 
-            self.protect_grants(class, values.get(id)?, &object)?;
-            self.protect_standby(values.get(id)?, &object)?;
+            self.protect_grants(class, before, &object)?;
+            self.protect_standby(before, &object)?;
             changed.push(object);
         }
 
@@ -390,6 +406,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Aborts each object's canary, or returns it to an earlier version. `to` has the version for
+    /// each ID, or is empty if the caller named none.
     pub(super) fn rollback_secrets(
         &mut self,
         stamp: &mut Stamp,
@@ -403,16 +421,18 @@ impl State {
         let mut changed = Vec::new();
         let mut steps = Vec::new();
         for (position, id) in ids.into_iter().enumerate() {
-            let mut object = Secret::clone(values.get(id)?);
-            object.refuse_during_round()?;
-            let step = self.plan_rollback(class, &object, to.get(position).copied())?;
+            let before = values.get(id)?;
+            before.refuse_during_round()?;
+            let step = self.plan_rollback(class, before, to.get(position).copied())?;
+            // Aborting a canary keeps the current version, so it works even if that is deleted.
             if !step.was_canary {
-                self.refuse_deleted(&object, step.to, stamp.at)?;
+                self.refuse_deleted(before, step.to, stamp.at)?;
             }
 
+            let mut object = Secret::clone(before);
             object.mark_rolled_back(step.to);
             self.make_current(&mut object, step.to);
-            self.protect_grants(class, values.get(id)?, &object)?;
+            self.protect_grants(class, before, &object)?;
             #[cfg(any(test, feature = "planted"))]
             if planted::on(Bug::VersionNumberReused) {
                 object.next = step.to.saturating_add(1);
@@ -425,6 +445,7 @@ impl State {
         Ok(Outcome::RolledBack(steps))
     }
 
+    /// Destroys a version that no grant or canary needs. One that is still held needs force.
     pub(super) fn destroy_version(
         &mut self,
         stamp: &mut Stamp,
@@ -432,39 +453,22 @@ impl State {
         request: DestroyVersion,
     ) -> Result<Outcome, Refusal> {
         let DestroyVersion { id, number, is_forced } = request;
-        let mut object = Secret::clone(self.values(class).get(id)?);
-        if object.version(number).is_none() {
-            return Err(no_version(class, &object, &VersionRef::Number(number)));
+        let before = self.values(class).get(id)?;
+        if before.version(number).is_none() {
+            return Err(no_version(class, before, &VersionRef::Number(number)));
         }
-
-        let needs_version = |grant: &Grant| {
-            !grant.is_standby()
-                && object.resolve(&grant.version).is_some_and(|version| version.number == number)
-        };
-        let reason = if object.current() == number {
-            Some("the current version: activate another version first".to_owned())
-        } else if object.canary > 0
-            && object.pending().is_some_and(|version| version.number == number)
-        {
-            Some("being tested by a canary: roll back to abort the canary first".to_owned())
-        } else if self.grants_of(id).any(needs_version) {
-            Some("granted to a service by number or label".to_owned())
-        } else {
-            None
-        };
-
-        if let Some(reason) = reason {
-            let kind = class.into();
-            let name = object.name;
-            return Err(Refusal::VersionNeeded { kind, name, number, reason });
+        if let Some(reason) = self.reason_to_keep(before, number) {
+            return Err(version_needed(class, before, number, reason));
         }
         if !is_forced {
-            self.refuse_held(class, &object, number)?;
+            self.refuse_held(class, before, number)?;
         }
 
+        let mut object = Secret::clone(before);
         self.unlabel_deleted(&mut object);
         object.destroy(number);
-        let before = self.values(class).get(id)?;
+
+        // Grants of `standby` fall back to another version, which must be fit to deliver.
         if before.standby() == number && self.is_standby_granted(id) {
             self.refuse_deleted(before, object.standby(), stamp.at)?;
             self.protect_grants(class, before, &object)?;
@@ -472,6 +476,21 @@ impl State {
 
         self.store_objects(stamp, class, vec![object]);
         Ok(Outcome::Done)
+    }
+
+    /// Returns why a version cannot be destroyed even by force, if it cannot.
+    fn reason_to_keep(&self, object: &Secret, number: u32) -> Option<&'static str> {
+        let grants = self.grants_of(object.id).filter(|grant| !grant.is_standby());
+        let mut granted = grants.filter_map(|grant| object.resolve(&grant.version));
+        if object.current() == number {
+            Some("the current version: activate another version first")
+        } else if object.canary_version() == Some(number) {
+            Some("being tested by a canary: roll back to abort the canary first")
+        } else if granted.any(|version| version.number == number) {
+            Some("granted to a service by number or label")
+        } else {
+            None
+        }
     }
 
     pub(super) fn update_secret(
@@ -520,11 +539,11 @@ impl State {
                 self.delivery_index = stamp.index;
             }
 
-            let before = self.values(class).table.get(object.id).cloned();
-            let changes = before.and_then(|before| {
+            let mut changes = None;
+            if let Some(before) = self.of_class(class).get(object.id).cloned() {
                 object.record_moves(&before, stamp.index);
-                self.note_canary_end(stamp, &before, &object, canary)
-            });
+                changes = self.note_canary_end(stamp, &before, &object, canary);
+            }
             self.prepare_key_write(stamp, class, &mut object);
 
             object.meta = stamp.updated(object.meta);
@@ -559,44 +578,43 @@ impl State {
 
     /// Stores a re-encrypted value. Skips it if the value has since been changed or removed, or
     /// already uses a key at least as new.
-    fn reseal(&mut self, resealed: Resealed) {
-        let Resealed { location, sealed } = resealed;
+    fn reseal(&mut self, Resealed { location, sealed }: Resealed) {
         match location {
-            SealedAt::Own(_) | SealedAt::Root(_) => {
-                let Some(cluster) = &self.cluster else { return };
-                let mut cluster = Cluster::clone(cluster);
-                let stored = match location {
-                    // Look up the key by generation. The root CA may have been rotated in the
-                    // meantime, and the new root's key must not be overwritten.
-                    SealedAt::Root(generation) => cluster.root_key_mut(generation),
-                    SealedAt::Own(Kind::RootKey)
-                    | SealedAt::Version(..)
-                    | SealedAt::Workload(_) => None,
-                    SealedAt::Own(kind) => cluster.sealed_mut(kind),
-                };
-                if let Some(stored) = stored.filter(|stored| stored.epoch < sealed.epoch) {
-                    *stored = sealed;
-                    self.cluster = Some(Arc::new(cluster));
-                }
+            // Look up the key by generation. The root CA may have been rotated in the meantime, and
+            // the new root's key must not be overwritten.
+            SealedAt::Root(generation) => {
+                let cluster = self.cluster_mut().ok();
+                replace_if_older(
+                    cluster.and_then(|cluster| cluster.root_key_mut(generation)),
+                    sealed,
+                );
+            }
+            SealedAt::Own(Kind::RootKey) => {}
+            SealedAt::Own(kind) => {
+                let cluster = self.cluster_mut().ok();
+                replace_if_older(cluster.and_then(|cluster| cluster.sealed_mut(kind)), sealed);
             }
             SealedAt::Workload(id) => {
                 let key = self.workload_mut().keys.get_mut(&id);
-                if let Some(key) = key.filter(|key| key.sealed.epoch < sealed.epoch) {
-                    key.sealed = sealed;
-                }
+                replace_if_older(key.map(|key| &mut key.sealed), sealed);
             }
             SealedAt::Version(class, id, number) => {
-                let Some(object) = self.values(class).table.get(id) else {
+                let Some(object) = self.of_class(class).get(id) else {
                     return self.reseal_deleted(id, number, sealed);
                 };
                 let mut object = Secret::clone(object);
                 let version = object.versions.iter_mut().find(|version| version.number == number);
-                if let Some(version) = version.filter(|version| version.sealed.epoch < sealed.epoch)
-                {
-                    version.sealed = sealed;
+                if replace_if_older(version.map(|version| &mut version.sealed), sealed) {
                     self.values_mut(class).insert(object);
                 }
             }
         }
     }
+}
+
+/// Replaces a stored value if it is sealed under an older data key, and returns whether it did.
+fn replace_if_older(stored: Option<&mut Sealed>, new: Sealed) -> bool {
+    let Some(stored) = stored.filter(|stored| stored.epoch < new.epoch) else { return false };
+    *stored = new;
+    true
 }

@@ -8,7 +8,7 @@ pub(super) mod tasks;
 mod turns;
 pub(super) mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::access::required_permissions::on_certificates;
@@ -69,19 +69,14 @@ impl State {
         }
 
         let before = Arc::new(service.spec.clone());
-        let old_previous = service.previous.clone();
-        let changed = self.with_new_spec(stamp, service, *spec, Cause::Spec, String::new())?;
-
+        let mut service = self.with_new_spec(stamp, service, *spec, Cause::Spec, String::new())?;
         // Repeating an update must not overwrite the rollback target.
-        let is_unchanged = changed.spec == *before;
-        let (previous, changed_by) = if is_unchanged {
-            (old_previous, changed.changed_by.clone())
-        } else {
-            (Some(before), stamp.author.clone())
-        };
+        if service.spec != *before {
+            service.previous = Some(before);
+            service.changed_by.clone_from(&stamp.author);
+        }
 
-        let meta = stamp.updated(changed.meta);
-        let service = Service { meta, previous, changed_by, ..changed };
+        service.meta = stamp.updated(service.meta);
         self.put_service(stamp, EventAction::Update, service);
         Ok(Outcome::Done)
     }
@@ -185,6 +180,8 @@ impl State {
         Ok(self.with_resolved_spec(stamp, service, spec, cause, message))
     }
 
+    /// Like `with_new_spec`, for a spec whose folders and grants are resolved. If a rolling update
+    /// starts, it gets `cause` and `message`.
     fn with_resolved_spec(
         &self,
         stamp: &Stamp,
@@ -193,16 +190,19 @@ impl State {
         cause: Cause,
         message: String,
     ) -> Service {
+        let current_index = service.spec_index;
         let mut specs = service.earlier_specs.clone();
-        specs.insert(service.spec_index, Arc::clone(&service.spec.task));
-        let matching_index =
-            specs.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
-        let spec_index = matching_index.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
+        specs.insert(current_index, Arc::clone(&service.spec.task));
+
+        // A task spec is identified by a log index. Reuse that of an equal spec, so that its tasks
+        // are kept.
+        let spec_index = match specs.iter().rfind(|(_, task)| **task == spec.task) {
+            Some((index, _)) if !spec.is_job() => *index,
+            Some(_) | None => stamp.index,
+        };
 
         // Keep only the specs that tasks may still be running.
-        let running = self.tasks.live(service.id);
-        let used: BTreeSet<u64> = running.map(|task| task.spec_index).collect();
-        let current_index = service.spec_index;
+        let used: BTreeSet<u64> = self.tasks.live(service.id).map(|task| task.spec_index).collect();
         specs.retain(|index, _| {
             *index != spec_index && (*index == current_index || used.contains(index))
         });
@@ -228,7 +228,7 @@ impl State {
 
     /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
     /// numbers.
-    fn resolve_grants(&self, spec: ServiceSpec) -> Result<ServiceSpec, Refusal> {
+    fn resolve_grants(&self, mut spec: ServiceSpec) -> Result<ServiceSpec, Refusal> {
         let names = self.missing_objects(&spec, Class::Secret);
         if !names.is_empty() {
             return Err(Refusal::GrantedSecretsMissing { names });
@@ -238,30 +238,24 @@ impl State {
             return Err(Refusal::GrantedConfigsMissing { names });
         }
 
-        let mut numbers = BTreeMap::new();
-        for (index, grant) in spec.task.grants.iter().enumerate() {
-            let Some(object) = self.granted_object(grant) else { continue };
+        let mut versions = Vec::new();
+        for grant in &spec.task.grants {
+            let object = self.granted_object(grant).expect("no granted object is missing");
             let version = object.resolve(&grant.version);
             let version = version.ok_or_else(|| no_version(grant.class, object, &grant.version))?;
             require_servable(grant, object)?;
-            numbers.insert(index, (object.as_ref(), version.number));
+            versions.push((object.as_ref(), version.number));
         }
-        self.refuse_any_deleted(numbers.values().copied(), self.clock)?;
+        self.refuse_any_deleted(versions.iter().copied(), self.clock)?;
 
-        if spec.task.follow != Follow::Pinned {
-            return Ok(spec);
-        }
-
-        let mut task = TaskSpec::clone(&spec.task);
-        for (index, grant) in task.grants.iter_mut().enumerate() {
+        if spec.task.follow == Follow::Pinned {
+            let grants = Arc::make_mut(&mut spec.task).grants.iter_mut().zip(versions);
             // Registry credentials are never pinned, because an old version may no longer work.
-            if grant.is_file()
-                && let Some((_, number)) = numbers.get(&index)
-            {
-                grant.version = VersionRef::Number(*number);
+            for (grant, (_, number)) in grants.filter(|(grant, _)| grant.is_file()) {
+                grant.version = VersionRef::Number(number);
             }
         }
-        Ok(ServiceSpec { task: Arc::new(task), ..spec })
+        Ok(spec)
     }
 
     /// Returns the names of the granted secrets or configs that do not exist.
@@ -276,12 +270,14 @@ impl State {
         self.of_class(grant.class).get(grant.object).filter(|object| object.name == grant.name)
     }
 
+    /// Stores a new or changed service, and updates everything that is derived from it.
     pub(super) fn put_service(&mut self, stamp: &mut Stamp, action: EventAction, service: Service) {
         let mut service =
             Service { team: self.policy.team_of(service.spec.name.as_str()).cloned(), ..service };
         if let Some(caller) = &stamp.caller {
             add_authors(&mut service.authors, caller.names());
         }
+        // The approval is for this service only, and not for any other that the entry changes.
         if std::mem::take(&mut stamp.approves_folders) {
             service.approver.clone_from(&stamp.author);
         }
@@ -294,9 +290,9 @@ impl State {
             // A task whose spec is dropped has no known port.
             let drops_spec =
                 before.earlier_specs.keys().any(|index| service.task_spec(*index).is_none());
-            let old = &before.spec;
-            let new = &service.spec;
-            if drops_spec || old.name != new.name || old.labels != new.labels {
+            let is_relabeled =
+                before.spec.name != service.spec.name || before.spec.labels != service.spec.labels;
+            if drops_spec || is_relabeled {
                 self.touch_catalog(stamp, &before);
                 self.touch_catalog(stamp, &service);
             }
@@ -327,15 +323,14 @@ impl State {
         }
     }
 
+    /// Removes a service or volume. The scheduler then stops its tasks.
     pub(super) fn remove_service(
         &mut self,
         stamp: &mut Stamp,
         id: ServiceId,
     ) -> Result<Outcome, Refusal> {
-        let Some(service) = self.track_service(id, |state| state.services.remove(id.object()))
-        else {
-            return Err(not_found(ObjectKind::Service, id.object()));
-        };
+        let removed = self.track_service(id, |state| state.services.remove(id.object()));
+        let service = removed.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?;
 
         self.exposure.frozen.remove(&id);
         self.restore.record_removals(&service, None);
@@ -348,8 +343,8 @@ impl State {
         stamp.record_event(service.spec.kind(), EventAction::Remove, id.object(), name);
         self.workload_index = stamp.index;
 
-        // Remove the registry credentials that a client supplied with the service, unless another
-        // service now uses them.
+        // Remove the registry credentials that a client supplied with the service. If another
+        // service now uses them, the removal is refused, and they stay.
         let registries = service.spec.task.grants.iter().filter(|grant| !grant.is_file());
         for grant in registries {
             let object = self.granted_object(grant);
@@ -391,7 +386,8 @@ impl State {
         })
     }
 
-    /// Starts or ends a rolling update. A decision about a different update is ignored.
+    /// Starts or ends a rolling update. `since` is the log index at which the update that the
+    /// scheduler saw began, or 0 if there was none. A decision about a different update is ignored.
     pub(super) fn advance_update(
         &mut self,
         stamp: &mut Stamp,
@@ -399,10 +395,7 @@ impl State {
         since: u64,
         transition: UpdateTransition,
     ) {
-        let Some(service) = self.services.get(id.object()).map(|service| Service::clone(service))
-        else {
-            return;
-        };
+        let Ok(service) = self.service_at_version(id, None) else { return };
         if service.update.as_ref().map_or(0, |update| update.since) != since {
             return;
         }
@@ -415,6 +408,7 @@ impl State {
                 let update = Some(Update::started(stamp.index, stamp.at, Cause::Values, message));
                 Service { update, ..service }
             }
+            (_, None) => return,
             (UpdateTransition::Finish, Some(update)) => {
                 let message = format!("{} completed", update.kind_name());
                 let update = Some(end_update(update, stamp, Progress::Done, message));
@@ -426,12 +420,6 @@ impl State {
             (UpdateTransition::RollBack(task), Some(update)) => {
                 self.auto_rollback(stamp, service, update, task)
             }
-            (
-                UpdateTransition::Finish
-                | UpdateTransition::Pause(_)
-                | UpdateTransition::RollBack(_),
-                None,
-            ) => return,
         };
 
         self.put_service(stamp, EventAction::Update, updated);
@@ -460,6 +448,32 @@ impl State {
         (lacks_value || lacks_profile).then_some(author)
     }
 
+    /// Returns why an automatic rollback to `previous` would be unsafe, if it would.
+    fn rollback_blocker(
+        &self,
+        service: &Service,
+        previous: &ServiceSpec,
+        now: Timestamp,
+    ) -> Option<String> {
+        if only_removes_secrets(&previous.task, &service.spec.task) {
+            let reason = "that would restore access to a secret that was removed from the service";
+            return Some(reason.to_owned());
+        }
+
+        let grants = &service.spec.task.grants;
+        let mut regained = previous.task.grants.iter().filter(|grant| !grants.contains(grant));
+        let case =
+            regained.find_map(|grant| self.case_exposing(grant.object, self.version_of(grant)?));
+        if let Some(case) = case {
+            return Some(format!("that would deliver an exposed version (case {case})"));
+        }
+
+        let author = self.unauthorized_author(service, previous, now)?;
+        Some(format!(
+            "{author} changed it and may not use its previous secrets or configs. Roll it back manually"
+        ))
+    }
+
     /// Rolls a failed update back to the previous spec. A rollback is never itself rolled back. If
     /// the previous spec can no longer be used, the update is paused instead.
     fn auto_rollback(
@@ -473,26 +487,8 @@ impl State {
             return pause_update(stamp, service, update, task, "");
         };
 
-        if only_removes_secrets(&previous_spec.task, &service.spec.task) {
-            let reason = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
-            return pause_update(stamp, service, update, task, reason);
-        }
-
-        let grants = &service.spec.task.grants;
-        let mut regained = previous_spec.task.grants.iter().filter(|grant| !grants.contains(grant));
-        let case =
-            regained.find_map(|grant| self.case_exposing(grant.object, self.version_of(grant)?));
-        if let Some(case) = case {
-            let reason = format!(
-                "; it is not rolled back, since that would deliver an exposed version (case {case})"
-            );
-            return pause_update(stamp, service, update, task, &reason);
-        }
-
-        if let Some(author) = self.unauthorized_author(&service, &previous_spec, stamp.at) {
-            let reason = format!(
-                "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
-            );
+        if let Some(reason) = self.rollback_blocker(&service, &previous_spec, stamp.at) {
+            let reason = format!("; it is not rolled back, since {reason}");
             return pause_update(stamp, service, update, task, &reason);
         }
 
@@ -501,10 +497,7 @@ impl State {
         match self.with_new_spec(stamp, service.clone(), spec, Cause::Rollback, message) {
             // Bump the version index, so that a client that read the failed spec cannot
             // accidentally restore it with its next update.
-            Ok(changed) => {
-                let meta = stamp.updated(changed.meta);
-                Service { meta, previous: None, ..changed }
-            }
+            Ok(changed) => Service { meta: stamp.updated(changed.meta), previous: None, ..changed },
             Err(refusal) => {
                 let reason = format!("; it cannot be rolled back: {refusal}");
                 pause_update(stamp, service, update, task, &reason)

@@ -68,11 +68,13 @@ impl State {
                 RequiredPermission::to_certify(profile, variables.service.as_deref()).collect()
             }
             CertAction::Revoke(serial, _) => {
-                let scope = self.workload.certificate(*serial).map(|record| record.request.scope());
-                let unlisted = || RequiredPermission::on_all(Verb::Write, Kind::Cert);
-                vec![scope.map_or_else(unlisted, |name| {
-                    RequiredPermission::new(Verb::Remove, Kind::Cert, name)
-                })]
+                vec![match self.workload.certificate(*serial) {
+                    Some(record) => {
+                        RequiredPermission::new(Verb::Remove, Kind::Cert, record.request.scope())
+                    }
+                    // A certificate without a record could be anyone's.
+                    None => RequiredPermission::on_all(Verb::Write, Kind::Cert),
+                }]
             }
             CertAction::Release(..) => vec![RequiredPermission::on_all(Verb::Write, Kind::Cert)],
             CertAction::Renew(id) => {
@@ -82,6 +84,7 @@ impl State {
                 let purpose = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
                 vec![RequiredPermission::on_all(Verb::Write, Kind::Cert).with_action(purpose)]
             }
+            // The cluster proposes these itself, or on behalf of an admin over the whole cluster.
             CertAction::Record(..)
             | CertAction::Report(..)
             | CertAction::Replace(_)
@@ -103,6 +106,7 @@ impl State {
                 self.record_shared(stamp, *record, shared, key)?;
             }
             CertAction::Revoke(serial, reason) => {
+                // A certificate can outlive its record, for example after a restore.
                 if self.workload.certificate(serial).is_none() {
                     let record = Record::unlisted(serial, stamp.at.secs());
                     self.workload_mut().records.insert(record);
@@ -131,6 +135,7 @@ impl State {
                 self.put_workload_key(id, key)?;
                 self.workload_mut().requested_key = Some(id);
             }
+            // Keep the key of a request that is still waiting to be signed.
             CertAction::RequestCa(..) => {}
             CertAction::Sweep(now_secs) => {
                 let is_on_hold = self.time.hold.is_some();
@@ -150,7 +155,7 @@ impl State {
     }
 
     fn require_current_epoch(&self, sealed: &Sealed) -> Result<(), Refusal> {
-        if sealed.epoch == self.epoch { Ok(()) } else { Err(Refusal::OldKey) }
+        (sealed.epoch == self.epoch).ok_or(Refusal::OldKey)
     }
 
     /// Records a certificate if it is still allowed. If the CA or the profile has changed since it
@@ -175,18 +180,15 @@ impl State {
         }
         self.workload.records.require_capacity(&record)?;
 
-        let until = Timestamp::from_nanos(record.expiry_secs.saturating_mul(1_000_000_000));
-        stamp.audit_kind = Some(ClusterAction::CertificateIssued);
-        stamp.audit_certificate(
-            request,
-            format!(
-                "issued certificate {serial} to {} from profile {} until {} for {}",
-                request.requester_name(),
-                request.profile,
-                until.to_second(),
-                request.names_text()
-            ),
+        let requester = request.requester_name();
+        let until = Timestamp::from_secs(record.expiry_secs).to_second();
+        let detail = format!(
+            "issued certificate {serial} to {requester} from profile {} until {until} for {}",
+            request.profile,
+            request.names_text()
         );
+        stamp.audit_kind = Some(ClusterAction::CertificateIssued);
+        stamp.audit_certificate(request, detail);
 
         self.workload_mut().records.add(Record { index: stamp.index, ..record });
         Ok(())
@@ -225,12 +227,12 @@ impl State {
         serial: Serial,
         reason: Reason,
     ) -> Result<(), Refusal> {
-        let missing =
-            || RefusalKind::NotFound.with_message(format!("certificate {serial} not found"));
-        let record = self.workload.certificate(serial).cloned().ok_or_else(missing)?;
+        let Some(record) = self.workload.certificate(serial).cloned() else {
+            let text = format!("certificate {serial} not found");
+            return Err(RefusalKind::NotFound.with_message(text).into());
+        };
         if record.revoked.is_some() {
-            let text = format!("certificate {serial} is already revoked");
-            return Err(invalid(text));
+            return Err(invalid(format!("certificate {serial} is already revoked")));
         }
 
         let request = &record.request;
@@ -247,6 +249,7 @@ impl State {
         self.workload_mut().records.update(serial, |record| record.revoked = revoked);
         self.workload_mut().revocation_index = stamp.index;
 
+        // Make the service's nodes ask for a replacement.
         let service = request.requester.service();
         if let Some(id) = service.filter(|id| self.services.get(id.object()).is_some()) {
             self.workload_mut().services.entry(id).or_default().changed = stamp.index;
@@ -294,6 +297,7 @@ impl State {
         Ok(())
     }
 
+    /// Creates a profile or, if `expected` is given, replaces the one that has that version.
     fn put_profile(
         &mut self,
         stamp: &mut Stamp,
@@ -317,6 +321,7 @@ impl State {
             (Ok(existing), Some(expected)) if existing.version != expected => {
                 return Err(Refusal::OutOfSequence);
             }
+            // Tasks may hold certificates that the new profile no longer allows.
             (Ok(_), Some(_)) => self.notify_all_tasks(),
             (Err(_), None) => {}
         }
@@ -360,6 +365,7 @@ impl State {
         authority.filter(|authority| authority.version == version).ok_or(Refusal::NumberTaken)
     }
 
+    /// Installs a new signing CA, possibly under a new root, and stores its keys.
     fn replace_signer(&mut self, stamp: &mut Stamp, new: Replacement) -> Result<(), Refusal> {
         let current = self.workload.authority.as_deref();
         if current.map_or(0, |authority| authority.version) != new.expected {
@@ -370,19 +376,21 @@ impl State {
             return Err(Refusal::OutOfSequence);
         }
 
+        // Check all of the keys before storing any, so that a refusal changes nothing.
         new.keys.iter().try_for_each(|(_, key)| self.require_current_epoch(key))?;
         for (id, key) in new.keys {
             self.put_workload_key(id, key)?;
         }
 
         let workload = self.workload_mut();
+        // If the key that was waiting to be signed is the new signer's, the request is complete.
         workload.requested_key.take_if(|id| *id == new.signer.id);
-        // A thief who has the CA's keys may also have the one that was waiting to be signed.
-        if let Some(id) = workload.requested_key.take_if(|_| new.is_immediate) {
-            workload.keys.remove(&id);
-        }
-
         if new.is_immediate {
+            // A thief who has the CA's keys may also have the one that was waiting to be signed,
+            // and the HMAC keys of ACME.
+            if let Some(id) = workload.requested_key.take() {
+                workload.keys.remove(&id);
+            }
             self.close_acme_keys();
             self.track_replacement(ClusterKey::WorkloadCa);
         }

@@ -23,9 +23,8 @@ impl State {
     /// Applies `origin` to the version that has just become current.
     pub(super) fn apply_origin(&self, secret: &mut Secret, origin: Origin) -> Result<(), Refusal> {
         let number = secret.current();
-        if origin.is_destroyed
-            || origin.deleted_at.is_some_and(|deleted_at| deleted_at <= self.clock)
-        {
+        let is_deleted = origin.deleted_at.is_some_and(|deleted_at| deleted_at <= self.clock);
+        if origin.is_destroyed || is_deleted {
             self.require_unreferenced(secret, &[number].into())?;
         }
 
@@ -35,14 +34,14 @@ impl State {
         secret.meta.created_at = secret.meta.created_at.min(origin.created_at);
 
         // The writer controls the secret's own rules, but must not escape those of the mount.
-        let secs =
-            self.mount_of(Class::Secret, secret).map_or(0, |mount| mount.rules.delete_after_secs);
-        let latest = (secs > 0).then(|| self.clock.plus(secs.saturating_mul(1_000_000_000)));
-        secret.change_lifecycle(|lifecycle| {
-            match origin.deleted_at.into_iter().chain(latest).min() {
-                Some(deleted_at) => lifecycle.deleted.insert(number, deleted_at),
-                None => lifecycle.deleted.remove(&number),
-            }
+        let mount = self.mount_of(Class::Secret, secret);
+        let lifetime_secs =
+            mount.map(|mount| mount.rules.delete_after_secs).filter(|secs| *secs > 0);
+        let latest = lifetime_secs.map(|secs| self.clock.plus(secs.saturating_mul(1_000_000_000)));
+        let deleted_at = origin.deleted_at.into_iter().chain(latest).min();
+        secret.change_lifecycle(|lifecycle| match deleted_at {
+            Some(deleted_at) => lifecycle.deleted.insert(number, deleted_at),
+            None => lifecycle.deleted.remove(&number),
         });
 
         if origin.is_destroyed {

@@ -12,7 +12,7 @@ use crate::kv::{Key, Mark};
 use crate::secret::lifecycle::VersionStatus;
 use crate::secret::{Class, Secret, Version, VersionLabel};
 use crate::state::command::{Outcome, Refusal};
-use crate::state::{Stamp, State};
+use crate::state::{Stamp, State, version_needed};
 use crate::time::Timestamp;
 
 impl State {
@@ -70,11 +70,10 @@ impl State {
         let deleted =
             due.into_iter().find(|(object, number)| !followed.contains(&(object.id, *number)));
         let Some((object, number)) = deleted else { return Ok(()) };
-        let kind = Class::Secret.into();
-        let name = object.name.clone();
+        let name = &object.name;
         let reason =
             format!("deleted. To restore it: coffer secret undelete --version {number} '{name}'");
-        Err(Refusal::VersionNeeded { kind, name, number, reason })
+        Err(version_needed(Class::Secret, object, number, &reason))
     }
 
     /// Returns the versions that services, a canary or the API port depend on.
@@ -134,6 +133,7 @@ impl State {
         }
     }
 
+    /// Deletes, undeletes or destroys versions. Numbers that match no version are ignored.
     pub(super) fn mark_versions(
         &mut self,
         stamp: &mut Stamp,
@@ -142,24 +142,25 @@ impl State {
         numbers: Vec<u32>,
     ) -> Result<Outcome, Refusal> {
         let mut secret = self.secret_at(stamp, key)?;
-
         let numbers: BTreeSet<_> =
             numbers.into_iter().filter(|number| secret.version(*number).is_some()).collect();
 
         let listed: Vec<_> = numbers.iter().map(|number| format!("v{number}")).collect();
-        let detail = format!("{mark:?} {}", listed.join(" ")).to_lowercase();
-        stamp.audit(detail);
+        stamp.audit(format!("{mark:?} {}", listed.join(" ")).to_lowercase());
+
         if mark != Mark::Undelete {
             self.require_unreferenced(&secret, &numbers)?;
         }
         for number in numbers {
             match mark {
+                // A version that is already deleted keeps its earlier date.
                 Mark::Delete => secret.change_lifecycle(|lifecycle| {
                     let deleted_at = lifecycle.deleted.entry(number).or_insert(stamp.at);
                     *deleted_at = stamp.at.min(*deleted_at);
                 }),
                 Mark::Undelete => {
                     secret.change_lifecycle(|lifecycle| lifecycle.deleted.remove(&number));
+                    // Its lifetime starts again.
                     self.schedule_deletion(Class::Secret, &mut secret, number);
                 }
                 Mark::Destroy => {
@@ -172,14 +173,12 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Rejects deleting or destroying versions that a service, a canary or the API port depends on.
     pub(super) fn require_unreferenced(
         &self,
         secret: &Secret,
         numbers: &BTreeSet<u32>,
     ) -> Result<(), Refusal> {
-        let kind = Class::Secret.into();
-        let name = secret.name.clone();
-
         let dependents = self.services_granted(secret.id).filter(|service| {
             let grants = self.specs_in_use(service).into_iter().flat_map(|spec| &spec.grants);
             let grants = grants.filter(|grant| grant.object == secret.id);
@@ -189,12 +188,13 @@ impl State {
         let mut services: Vec<_> = dependents.map(|service| service.spec.listed_name()).collect();
         services.sort();
         if !services.is_empty() {
-            return Err(Refusal::InUse { kind, name, services });
+            let name = secret.name.clone();
+            return Err(Refusal::InUse { kind: Class::Secret.into(), name, services });
         }
 
         if let Some(number) = secret.canary_version().filter(|number| numbers.contains(number)) {
-            let reason = "being tested by a canary: roll back to abort the canary first".to_owned();
-            return Err(Refusal::VersionNeeded { kind, name, number, reason });
+            let reason = "being tested by a canary: roll back to abort the canary first";
+            return Err(version_needed(Class::Secret, secret, number, reason));
         }
 
         if numbers.contains(&secret.current()) { self.refuse_api_secret(secret) } else { Ok(()) }

@@ -15,9 +15,10 @@ use crate::service::assignment::{Assignment, Assignments, TaskMetadata};
 use crate::service::task::{ContainerStatus, HeldVersion, Task, TaskState, TaskStatus};
 use crate::service::volume::OnRotation;
 use crate::service::{Follow, Grant, Service, TaskSpec};
-use crate::state::State;
 use crate::state::command::{HolderName, Refusal, TaskReport};
+use crate::state::{State, version_needed};
 use crate::time::Timestamp;
+use crate::words::quoted;
 
 /// The number of tasks in one service that hold a particular version of a secret or config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,12 @@ pub struct HeldCount {
 pub struct CanaryOrders {
     slots: BTreeMap<ServiceId, BTreeMap<u64, u8>>,
     nodes: BTreeMap<ServiceId, BTreeMap<NodeId, u8>>,
+}
+
+impl Grant {
+    pub(super) fn follows_current(&self) -> bool {
+        self.version == VersionRef::Label(VersionLabel::current())
+    }
 }
 
 impl State {
@@ -86,34 +93,25 @@ impl State {
         self.tasks.on_node(node).map(|task| (task.id, self.assignment(task, orders))).collect()
     }
 
+    /// Returns what a task's node must know to run it, or to stop it.
     fn assignment(&self, task: &Task, orders: &mut CanaryOrders) -> Assignment {
-        let reached = task.status.state;
-        // Keep sending the spec of an exited task to a Docker Engine, because the engine keeps a
-        // task's output only as long as the task is assigned to it.
-        let needs_spec = !reached.has_ended() || self.is_on_engine(task);
-        let spec = self.task_spec(task).filter(|_| needs_spec).cloned();
-
-        // Omit the spec of a stopping task if one of its secrets or configs was removed. This makes
-        // the node delete the task's files.
-        let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
-        let exists = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
-        let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(exists));
-
-        let grants = spec.as_ref().map_or(&[][..], |spec| &spec.grants);
-        let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
+        let spec = self.spec_to_send(task);
+        let grants = spec.map_or(&[][..], |spec| &spec.grants);
         let is_displaced = self.is_displaced(task);
-        let versions = grants
-            .iter()
-            .map(|grant| self.version_for(task, is_live, grant, orders).filter(|_| !is_displaced));
-        let versions: Vec<_> = versions.collect();
+        let versions: Vec<_> = if is_displaced {
+            vec![None; grants.len()]
+        } else {
+            let is_live = spec.is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
+            grants.iter().map(|grant| self.version_for(task, is_live, grant, orders)).collect()
+        };
 
-        let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
-        let (seen, changed_at) = self.last_change(task.service, grants);
+        let reached = task.status.state;
         let desired = if self.services.get(task.service.object()).is_none() {
             // Do not wait for the scheduler. The node could report a volume's copy as ended first,
             // and would then never be told to remove its files.
             task.desired.max(TaskState::Remove)
-        } else if is_draining {
+        } else if task.is_draining && spec.is_some() && !reached.has_ended() {
+            // It keeps running until the catalog's clients have stopped sending it requests.
             TaskState::Running
         } else if is_displaced {
             task.desired.max(TaskState::Shutdown)
@@ -121,7 +119,11 @@ impl State {
             task.desired
         };
 
-        let has_certificates = spec.as_ref().is_some_and(|spec| !spec.certificates.is_empty());
+        let (seen, changed_at) = self.last_change(task.service, grants);
+        let certificates_revision = match spec {
+            Some(spec) if !spec.certificates.is_empty() => self.workload.revision_of(task.service),
+            Some(_) | None => 0,
+        };
         Assignment {
             facts: Some(Arc::new(self.task_metadata(task))),
             desired,
@@ -130,13 +132,27 @@ impl State {
             versions,
             seen,
             changed_at,
-            certificates_revision: if has_certificates {
-                self.workload.revision_of(task.service)
-            } else {
-                0
-            },
-            spec,
+            certificates_revision,
+            spec: spec.cloned(),
         }
+    }
+
+    /// Returns a task's spec, unless its node no longer needs it or must not keep its files.
+    fn spec_to_send(&self, task: &Task) -> Option<&Arc<TaskSpec>> {
+        let spec = self.task_spec(task)?;
+        // A Docker Engine keeps a task's output only as long as the task is assigned to it, so it
+        // gets the spec even after the task has exited.
+        if self.is_on_engine(task) {
+            return Some(spec);
+        }
+        if task.status.state.has_ended() {
+            return None;
+        }
+
+        // Omit the spec of a stopping task if one of its secrets or configs was removed. This makes
+        // the node delete the task's files.
+        let exists = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
+        (task.desired == TaskState::Running || spec.grants.iter().all(exists)).then_some(spec)
     }
 
     fn task_metadata(&self, task: &Task) -> TaskMetadata {
@@ -190,6 +206,7 @@ impl State {
             return None;
         }
 
+        // A task follows its grant until it starts or, with live updates, for as long as it runs.
         let is_new = task.status.state <= TaskState::Assigned;
         if (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
             if is_live && let Some(version) = self.canary_version_for(task, grant, orders) {
@@ -237,8 +254,7 @@ impl State {
             return None;
         }
 
-        let current = VersionRef::Label(VersionLabel::current());
-        let is_current = |grant: &Grant| grant.object == object.id && grant.version == current;
+        let is_current = |grant: &Grant| grant.object == object.id && grant.follows_current();
         let takes_part = if grant.is_standby() {
             self.task_spec(task)?.grants.iter().any(is_current)
         } else {
@@ -256,13 +272,11 @@ impl State {
     /// its node.
     fn canary_rank(&self, task: &Task, orders: &mut CanaryOrders) -> Option<u8> {
         if task.slot > 0 {
-            let slots = || {
-                self.first_canary_slots(task.service, u8::MAX)
-                    .into_iter()
-                    .zip(0..=u8::MAX)
-                    .collect()
-            };
-            return orders.slots.entry(task.service).or_insert_with(slots).get(&task.slot).copied();
+            let ranks = orders.slots.entry(task.service).or_insert_with(|| {
+                let slots = self.first_canary_slots(task.service, u8::MAX);
+                slots.into_iter().zip(0..=u8::MAX).collect()
+            });
+            return ranks.get(&task.slot).copied();
         }
         let nodes = || self.canary_nodes(task.service).zip(0..=u8::MAX).collect();
         orders.nodes.entry(task.service).or_insert_with(nodes).get(&task.node).copied()
@@ -300,6 +314,7 @@ impl State {
 
             let usage = self.volume_report(task.node).and_then(|report| report.volume(&name));
             let holders = usage.map_or(&[][..], |usage| &usage.holders);
+            // The most important preference comes first.
             let preferences = [
                 task.held.iter().any(|held| self.is_canary_version(held)),
                 self.is_ready(task.node),
@@ -310,6 +325,7 @@ impl State {
             ranked.insert((Reverse(preferences), task.node));
         }
 
+        // A node with several tasks keeps the rank of the best.
         let mut seen = BTreeSet::new();
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }
@@ -500,27 +516,22 @@ impl State {
             .map(|(service, tasks)| HolderName { service: self.holder_name(service), tasks })
             .collect();
         if holders.is_empty() {
-            if !self
-                .consumed_versions(object.id)
-                .any(|held| *held == HeldVersion::new(object.id, number))
-            {
+            let version = HeldVersion::new(object.id, number);
+            if !self.consumed_versions(object.id).any(|held| *held == version) {
                 return Ok(());
             }
-            let kind = class.into();
-            let name = object.name.clone();
+            let name = quoted(&object.name);
             let reason = format!(
-                "held by a container or a systemd unit: see 'coffer {class} versions {}', or use --force",
-                crate::words::quoted(&name)
+                "held by a container or a systemd unit: see 'coffer {class} versions {name}', or use --force"
             );
-            return Err(Refusal::VersionNeeded { kind, name, number, reason });
+            return Err(version_needed(class, object, number, &reason));
         }
+
         holders.sort_by(|a, b| a.service.cmp(&b.service));
-        let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);
-        let others = saturate::<u64>(others);
+        let others = saturate::<u64>(holders.len().saturating_sub(HOLDERS_NAMED_MAX));
         holders.truncate(HOLDERS_NAMED_MAX);
-        let kind = class.into();
         let name = object.name.clone();
-        Err(Refusal::VersionHeld { kind, name, number, holders, others })
+        Err(Refusal::VersionHeld { kind: class.into(), name, number, holders, others })
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::number::saturate;
 use crate::schedule::desired_tasks;
-use crate::secret::{Secret, VersionLabel, VersionRef};
+use crate::secret::{Secret, VersionRef};
 use crate::service::container_name::ContainerName;
 use crate::service::holder::{Cause, HolderState, certificate_slot};
 use crate::service::task::{HeldVersion, Task, TaskState};
@@ -78,54 +78,61 @@ struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    fn assess(self, desired: &Desired) -> Holder {
-        let is_delivery_only = self.is_delivery_only || desired.is_delivery_only;
-        let has_opened_other = !desired.covers(self.opened);
-        let exempt = desired.exempt.clone().map(Cause::Exempt);
+    /// Compares the evidence with the desired versions.
+    fn assess(mut self, desired: &Desired) -> Holder {
+        self.is_delivery_only |= desired.is_delivery_only;
+        let state = self.state(desired);
+        let cause = self.cause(state, desired);
 
-        let (state, cause) = if self.failure.is_some() {
-            (HolderState::Failing, self.failure)
-        } else if self.delay.is_some() {
-            (HolderState::Behind, self.delay)
-        } else if has_opened_other && !is_delivery_only {
-            let cause = match (self.is_observed, self.is_notified) {
-                _ if self.has_copies => Cause::Copied,
-                (false, _) => Cause::Assumed,
-                (true, true) => Cause::IgnoredSignal,
-                (true, false) => Cause::NotNotified,
-            };
-            (HolderState::Stale, self.action.or(Some(cause)))
-        } else if !has_opened_other && !self.opened.is_empty() {
-            (HolderState::Opened, self.action.or(exempt))
-        } else {
-            let unobserved = (!self.is_observed).then_some(Cause::Unobserved);
-            let remark = if is_delivery_only { Some(Cause::DeliveryOnly) } else { unobserved };
-            (HolderState::Delivered, self.action.or(exempt).or(remark))
-        };
-
-        let is_waived = is_delivery_only && !cause.as_ref().is_some_and(Cause::is_pending);
+        // A holder that only needs its files delivered does not keep a version valid, unless
+        // something is still pending for it.
+        let is_waived = self.is_delivery_only && !cause.as_ref().is_some_and(Cause::is_pending);
         let needed = if is_waived { Vec::new() } else { [self.given, self.opened].concat() };
 
         // A failing holder is listed under the versions that it failed with.
         let opened = if state == HolderState::Failing { &[] } else { self.opened };
-        let mut in_use = HeldVersion::in_use(self.given, opened);
-        let main = desired.versions.first();
-        in_use.sort_by_key(|held| {
-            (held.is_standby, desired.versions.contains(held), Some(held) != main)
-        });
-
-        let mut listed = BTreeSet::new();
-        let numbers = in_use.iter().map(|held| held.version);
         Holder {
             kind: self.kind,
             name: self.name,
             node: self.node,
-            held: numbers.filter(|number| listed.insert(*number)).collect(),
-            expected: main.map(|main| main.version),
+            held: desired.in_display_order(HeldVersion::in_use(self.given, opened)),
+            expected: desired.versions.first().map(|main| main.version),
             is_canary: desired.is_canary,
             state,
             cause,
             needed,
+        }
+    }
+
+    fn state(&self, desired: &Desired) -> HolderState {
+        let has_opened_other = !desired.covers(self.opened);
+        if self.failure.is_some() {
+            HolderState::Failing
+        } else if self.delay.is_some() {
+            HolderState::Behind
+        } else if has_opened_other && !self.is_delivery_only {
+            HolderState::Stale
+        } else if has_opened_other || self.opened.is_empty() {
+            HolderState::Delivered
+        } else {
+            HolderState::Opened
+        }
+    }
+
+    /// Returns the most useful explanation for a state.
+    fn cause(&self, state: HolderState, desired: &Desired) -> Option<Cause> {
+        match state {
+            HolderState::Failing => self.failure.clone(),
+            HolderState::Behind => self.delay.clone(),
+            _ if self.action.is_some() => self.action.clone(),
+            HolderState::Stale if self.has_copies => Some(Cause::Copied),
+            HolderState::Stale if !self.is_observed => Some(Cause::Assumed),
+            HolderState::Stale if self.is_notified => Some(Cause::IgnoredSignal),
+            HolderState::Stale => Some(Cause::NotNotified),
+            _ if let Some(version) = &desired.exempt => Some(Cause::Exempt(version.clone())),
+            HolderState::Delivered if self.is_delivery_only => Some(Cause::DeliveryOnly),
+            HolderState::Delivered if !self.is_observed => Some(Cause::Unobserved),
+            HolderState::Delivered | HolderState::Opened => None,
         }
     }
 }
@@ -143,17 +150,28 @@ impl Desired {
             let standby = HeldVersion { version: object.standby(), is_standby: true, ..current };
             return Self { versions: vec![current, standby], ..Self::default() };
         };
-        let is_canary = is_current(main) && canary(main).is_some();
+        let is_canary = main.follows_current() && canary(main).is_some();
         let versions = grants.iter().filter_map(|grant| {
             let resolved = object.resolve(&grant.version)?.number;
             Some(grant.held(canary(grant).unwrap_or(resolved)))
         });
         Self {
             versions: versions.collect(),
-            exempt: (!is_current(main)).then(|| main.version.clone()),
+            exempt: (!main.follows_current()).then(|| main.version.clone()),
             is_canary,
             is_delivery_only: grants.iter().all(|grant| grant.is_delivery_only),
         }
+    }
+
+    /// Returns the distinct numbers of versions: outdated ones first, then that of the main grant,
+    /// and those held as `standby` last.
+    fn in_display_order(&self, mut versions: Vec<HeldVersion>) -> Vec<u32> {
+        let main = self.versions.first();
+        versions.sort_by_key(|held| {
+            (held.is_standby, self.versions.contains(held), Some(held) != main)
+        });
+        let mut listed = BTreeSet::new();
+        versions.iter().map(|held| held.version).filter(|number| listed.insert(*number)).collect()
     }
 
     fn covers(&self, versions: &[HeldVersion]) -> bool {
@@ -211,31 +229,26 @@ impl Holder {
             return cause.to_string();
         }
 
-        let name = quoted(&self.name);
-        let (command, setting) = match self.kind {
-            HolderKind::Container if swarm_slot(&self.name).is_some() => {
-                let service = quoted(self.name.split('.').next().unwrap_or_default());
-                (
-                    format!("docker service update --force {service}"),
-                    "add the container label coffer.on-rotation=restart",
-                )
-            }
+        // The name of a task, or of a Swarm container, starts with that of its service.
+        let service = self.name.split('.').next().unwrap_or_default();
+        let advice = match self.kind {
+            HolderKind::Container if swarm_slot(&self.name).is_some() => format!(
+                "'docker service update --force {}', or add the container label coffer.on-rotation=restart",
+                quoted(service)
+            ),
             HolderKind::Container => {
                 let command = ContainerName::parse(&self.name).command("restart");
-                (command, "add the label coffer.on-rotation=restart")
+                format!("'{command}', or add the label coffer.on-rotation=restart")
             }
-            HolderKind::Unit => {
-                (format!("systemctl restart {name}"), "set Environment=COFFER_ON_ROTATION=restart")
-            }
+            HolderKind::Unit => format!(
+                "'systemctl restart {}', or set Environment=COFFER_ON_ROTATION=restart",
+                quoted(&self.name)
+            ),
             HolderKind::Task | HolderKind::Volume => {
-                let service = self.name.split('.').next().unwrap_or_default();
-                return format!(
-                    "{cause}; restart it with 'coffer service update --force {service}'"
-                );
+                format!("'coffer service update --force {service}'")
             }
         };
-
-        format!("{cause}; restart it with '{command}', or {setting}")
+        format!("{cause}; restart it with {advice}")
     }
 }
 
@@ -246,18 +259,23 @@ impl State {
         self.holders_among(object, services, self.reported_holders(object.id))
     }
 
+    /// Like `holders`, but considers only these services, and the containers and units in
+    /// `reports`.
     fn holders_among<'a>(
         &self,
         object: &Secret,
         services: impl IntoIterator<Item = ServiceId>,
         reports: impl Iterator<Item = (NodeId, &'a VolumeUse, &'a ReportedHolder)>,
     ) -> BTreeMap<String, HolderGroup> {
+        // Assess the tasks first, because a container depends on the copy of its volume on its
+        // node.
         let mut groups = BTreeMap::new();
         let mut by_copy = BTreeMap::new();
         for id in services {
             groups.extend(self.task_holders(id, object, &mut by_copy));
         }
 
+        // `are_restarts_paused` reads the reports of all nodes, so its results are cached.
         let mut paused = BTreeMap::new();
         for (node, usage, reported) in reports {
             let given = reported.given(object.id);
@@ -265,6 +283,7 @@ impl State {
                 continue;
             }
 
+            // A container can outlive its volume's copy, or the volume itself.
             let volume = self.service_named(&usage.volume);
             let copy = volume.and_then(|volume| by_copy.get(&(volume.id, node))).cloned();
             let (desired, delay) = copy.unwrap_or_else(|| {
@@ -288,7 +307,8 @@ impl State {
         groups
     }
 
-    /// Returns the tasks of a service, or the copies of a volume, and adds them to `by_copy`.
+    /// Returns the name and the tasks of a service or volume, or `None` if it has nothing to do
+    /// with the object. Also records each task in `by_copy`.
     fn task_holders(
         &self,
         id: ServiceId,
@@ -299,13 +319,12 @@ impl State {
         let service = self.services.get(id.object()).map(AsRef::as_ref);
         let name = self.holder_name(id);
         let grants = grants_of(service, object.id);
-        let long_running = service.filter(|service| !grants.is_empty() && !service.spec.is_job());
 
         let mut holders = Vec::new();
         for task in self.tasks.live(id) {
             let desired = Desired::new(object, &grants, |grant| {
-                self.canary_version_for(task, grant, &mut orders)
-                    .filter(|_| self.gets_live_updates(task))
+                let version = self.canary_version_for(task, grant, &mut orders)?;
+                self.gets_live_updates(task).then_some(version)
             });
             let mut evidence = self.task_evidence(task, &name, object.id);
             if evidence.given.is_empty() && grants.is_empty() {
@@ -327,8 +346,12 @@ impl State {
             by_copy.insert((id, task.node), (desired, delay));
         }
 
+        // A long-running service also accounts for the tasks that should be running, but are not.
         let mut missing = 0;
-        if let Some(service) = long_running {
+        if let Some(service) = service
+            && !grants.is_empty()
+            && !service.spec.is_job()
+        {
             let desired = Desired::new(object, &grants, |_| None);
             let ended = self.unreplaced_tasks(service, object).into_iter();
             holders.extend(ended.map(|evidence| evidence.assess(&desired)));
@@ -358,24 +381,26 @@ impl State {
             Some(Cause::NodeDown)
         };
 
-        let error = certificate.holding.map(|holding| holding.report.error.clone());
+        // An error counts only once the task has the newest files.
+        let error = certificate.holding.map(|holding| &holding.report.error);
+        let failure = error.filter(|error| !error.is_empty() && delay.is_none());
         let files = Evidence {
-            failure: error.filter(|error| !error.is_empty() && delay.is_none()).map(Cause::Failed),
-            is_notified: grant.signal.is_some() || grant.exec.is_some(),
+            failure: failure.cloned().map(Cause::Failed),
+            is_notified: grant.notifies(),
             ..self.task_evidence(task, service.spec.name.as_str(), slot)
         };
         let mut evidence = vec![files];
 
-        let report = self.volume_report(task.node);
-        if let Some(usage) = report.and_then(|report| report.volume(service.spec.name.as_str())) {
-            for reported in &usage.holders {
+        // Containers and units report a volume's certificates under the ID of the volume.
+        let name = service.spec.name.as_str();
+        if let Some(usage) = self.volume_report(task.node).and_then(|report| report.volume(name)) {
+            evidence.extend(usage.holders.iter().filter_map(|reported| {
                 let given = HeldVersion::of_object(&reported.held, service.id.object());
                 let is_outdated = !given.iter().all(|held| usage.shown.contains(held));
-                evidence.extend((!given.is_empty()).then(|| Evidence {
-                    opened: HeldVersion::of_object(&reported.opened, slot),
-                    ..self.holder_evidence(task.node, usage, reported, is_outdated, false)
-                }));
-            }
+                let base = self.holder_evidence(task.node, usage, reported, is_outdated, false);
+                let opened = HeldVersion::of_object(&reported.opened, slot);
+                (!given.is_empty()).then_some(Evidence { opened, ..base })
+            }));
         }
 
         let given = &desired.versions;
@@ -400,6 +425,7 @@ impl State {
             return BTreeMap::new();
         }
 
+        // A program may still have a file open that the volume no longer has.
         let opened = reports.iter().flat_map(|(.., reported)| &reported.opened);
         let mut objects: BTreeSet<_> = opened.map(|held| held.object).collect();
         objects.extend(volume.spec.task.grants.iter().map(|grant| grant.object));
@@ -412,6 +438,7 @@ impl State {
             .task_certificates(volume)
             .flat_map(|certificate| self.certificate_holders(&certificate, now_secs));
 
+        // Start with every reported holder, and let each file make its state worse.
         let mut worst = BTreeMap::new();
         for (node, usage) in self.volume_uses(name) {
             let holders = self.assess_names(volume, node, usage);
@@ -430,39 +457,40 @@ impl State {
         worst
     }
 
-    /// Assesses a node's holders by what no single secret shows: that a folder has gained or lost
-    /// a name.
+    /// Assesses a volume's holders on one node by what no single secret shows: that a folder has
+    /// gained or lost a name.
     fn assess_names(
         &self,
         volume: &Service,
         node: NodeId,
         usage: &VolumeUse,
     ) -> impl Iterator<Item = Holder> {
+        // The volume's own ID stands for its certificates.
         let objects = |versions: &[HeldVersion]| -> BTreeSet<_> {
             versions.iter().map(|held| held.object).filter(|id| *id != volume.id.object()).collect()
         };
         let shown = objects(&usage.shown);
 
-        let mut copies = self
-            .tasks
-            .of_service(volume.id)
-            .filter(|task| task.node == node && !task.status.state.has_ended());
+        // The node reports its copy and its holders separately, so the latter may lag.
+        let mut copies = self.tasks.live(volume.id).filter(|task| task.node == node);
         let is_report_late = !volume.spec.live_folders().is_empty()
             && !shown.is_empty()
             && copies.any(|task| objects(&task.held) != shown);
 
         let is_paused = self.are_restarts_paused(usage);
         usage.holders.iter().map(move |reported| {
-            let is_outdated = reported.awaits_restart && reported.failure.is_none()
-                || reported.has_old_variables && reported.on_rotation == OnRotation::Restart;
+            let awaits_restart = reported.awaits_restart && reported.failure.is_none();
+            let restarts = reported.on_rotation == OnRotation::Restart;
+            let is_outdated = awaits_restart || (restarts && reported.has_old_variables);
             let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
-            evidence.delay = evidence.delay.or_else(|| is_report_late.then_some(Cause::Delivering));
+            if is_report_late {
+                evidence.delay.get_or_insert(Cause::Delivering);
+            }
             let mut holder = evidence.assess(&Desired::default());
 
-            if reported.has_old_variables
-                && holder.state == HolderState::Delivered
-                && !reported.is_delivery_only
-            {
+            // A program keeps its variables until it is restarted.
+            let is_stale = reported.has_old_variables && !reported.is_delivery_only;
+            if is_stale && holder.state == HolderState::Delivered {
                 holder.state = HolderState::Stale;
                 holder.cause = holder.cause.filter(|_| is_outdated).or(Some(Cause::NotNotified));
             }
@@ -508,8 +536,9 @@ impl State {
         }
     }
 
-    /// Describes a holder, without any versions. It `is_outdated` if it was last started or
-    /// signaled with others than it should have.
+    /// Describes a container or unit, without any versions. It `is_outdated` if it was last started
+    /// or signaled with other versions than it should have, and `is_paused` if its volume's
+    /// restarts are.
     fn holder_evidence(
         &self,
         node: NodeId,
@@ -519,6 +548,7 @@ impl State {
         is_paused: bool,
     ) -> Evidence<'static> {
         let is_ready = self.is_ready(node);
+        // The failure that a node reported before it went down may be over.
         let failure = reported.failure.as_ref().filter(|_| is_ready).map(|failure| {
             if !is_outdated && self.has_tried_newest(usage, reported) {
                 Cause::Failed(failure.reason.clone())
@@ -531,21 +561,11 @@ impl State {
             }
         });
 
-        let action = match reported.on_rotation {
-            OnRotation::Restart if !reported.missing_value.is_empty() => {
-                Some(Cause::LacksValue(reported.missing_value.clone()))
-            }
-            OnRotation::Restart if !reported.missing_volume.is_empty() => {
-                Some(Cause::LacksVolume(reported.missing_volume.clone()))
-            }
-            OnRotation::Restart if is_paused => Some(Cause::RestartsPaused),
-            OnRotation::Restart if !reported.dependency.is_empty() => {
-                Some(Cause::AwaitsDependency(reported.dependency.clone()))
-            }
-            OnRotation::Restart => Some(Cause::AwaitsRestart),
-            OnRotation::Signal => Some(Cause::Settling),
-            OnRotation::Nothing => None,
-        };
+        let mut action = if is_outdated { pending_action(reported, is_paused) } else { None };
+        if reported.proof == Proof::Pending {
+            action.get_or_insert(Cause::Settling);
+        }
+
         Evidence {
             kind: reported.kind,
             name: reported.name.clone(),
@@ -554,9 +574,7 @@ impl State {
             opened: &[],
             failure,
             delay: (!is_ready).then_some(Cause::NodeDown),
-            action: action
-                .filter(|_| is_outdated)
-                .or_else(|| (reported.proof == Proof::Pending).then_some(Cause::Settling)),
+            action,
             has_copies: reported.has_copies,
             is_notified: reported.on_rotation == OnRotation::Signal,
             is_observed: !reported.is_unobserved,
@@ -568,10 +586,12 @@ impl State {
     /// replaced yet.
     fn unreplaced_tasks(&self, service: &Service, object: &Secret) -> Vec<Evidence<'_>> {
         let spec = &service.spec;
-        if spec.is_volume() || object.current() == 1 && object.next == 2 {
+        let was_never_rotated = object.current() == 1 && object.next == 2;
+        if spec.is_volume() || was_never_rotated {
             return Vec::new();
         }
 
+        // Keep the newest task of each slot. The slots of a global service are its nodes.
         let mut tasks: Vec<_> = self.tasks.of_service(service.id).collect();
         tasks.sort_by_key(|task| task.created_index);
         let slot = |task: &Task| (task.slot, spec.is_global().then_some(task.node));
@@ -626,9 +646,8 @@ impl State {
         if self.is_frozen(task.service) {
             return Cause::FrozenByCase;
         }
-        if self.is_displaced(task)
-            || self.volume_of(task).is_some() && !task.status.error.is_empty()
-        {
+        let is_failed_copy = self.volume_of(task).is_some() && !task.status.error.is_empty();
+        if is_failed_copy || self.is_displaced(task) {
             return Cause::VolumeFrozen;
         }
         let Some(service) = service.filter(|_| task.desired == TaskState::Running) else {
@@ -636,23 +655,45 @@ impl State {
         };
 
         let is_live = self.gets_live_updates(task) && task.spec_index == service.spec_index;
+        let is_paused =
+            service.update.as_ref().is_some_and(|update| update.progress == Progress::Paused);
         if task.status.state < TaskState::Running {
             Cause::Starting
         } else if task.held.contains(&HeldVersion::new(object.id, HeldVersion::LOST)) {
             Cause::Lost
         } else if is_live && task.seen >= object.meta.version_index && !service.spec.is_volume() {
+            // The node has seen the change, and still reports other versions.
             Cause::LoadFailed
         } else if is_live {
             Cause::Delivering
         } else if service.spec.is_job() {
             Cause::JobRunning
-        } else if service.update.as_ref().is_some_and(|update| update.progress == Progress::Paused)
-        {
+        } else if is_paused {
             Cause::UpdatePaused
         } else {
             Cause::AwaitsRestart
         }
     }
+}
+
+/// Returns the restart or signal that an outdated holder waits for, or what prevents it.
+fn pending_action(holder: &ReportedHolder, is_paused: bool) -> Option<Cause> {
+    let ReportedHolder { missing_value, missing_volume, dependency, .. } = holder;
+    Some(match holder.on_rotation {
+        OnRotation::Restart if !missing_value.is_empty() => {
+            Cause::LacksValue(missing_value.clone())
+        }
+        OnRotation::Restart if !missing_volume.is_empty() => {
+            Cause::LacksVolume(missing_volume.clone())
+        }
+        OnRotation::Restart if is_paused => Cause::RestartsPaused,
+        OnRotation::Restart if !dependency.is_empty() => {
+            Cause::AwaitsDependency(dependency.clone())
+        }
+        OnRotation::Restart => Cause::AwaitsRestart,
+        OnRotation::Signal => Cause::Settling,
+        OnRotation::Nothing => return None,
+    })
 }
 
 /// Returns whether a task was started for new versions, by an update that may still fail.
@@ -670,10 +711,6 @@ fn grants_of(service: Option<&Service>, object: ObjectId) -> Vec<&Grant> {
     let grants = service.into_iter().flat_map(|service| &service.spec.task.grants);
     let mut grants: Vec<_> =
         grants.filter(|grant| grant.object == object && grant.is_file()).collect();
-    grants.sort_by_key(|grant| (!is_current(grant), grant.is_standby()));
+    grants.sort_by_key(|grant| (!grant.follows_current(), grant.is_standby()));
     grants
-}
-
-fn is_current(grant: &Grant) -> bool {
-    grant.version == VersionRef::Label(VersionLabel::current())
 }

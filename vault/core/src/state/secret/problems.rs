@@ -8,7 +8,7 @@ use crate::limits::LAG_WARN_SECS;
 use crate::name::SecretName;
 use crate::node::{NodeStatus, Role};
 use crate::secret::canary::{CanaryResult, Failure};
-use crate::secret::{Class, Secret, VersionLabel, VersionRef};
+use crate::secret::{Class, Secret};
 use crate::service::holder::HolderState;
 use crate::service::task::{HeldVersion, TaskState};
 use crate::service::volume::{CopyState, HolderKind, ReportedHolder, VolumeUse};
@@ -83,18 +83,17 @@ impl Service {
     /// its grants resolves to it or because a canary is testing it.
     pub fn expects(&self, object: &Secret, held: &HeldVersion) -> bool {
         let version = held.version;
-        let current = VersionRef::Label(VersionLabel::current());
         let mut grants = self.spec.task.grants.iter().filter(|grant| grant.delivers(held));
         grants.any(|grant| {
             object.resolve(&grant.version).is_some_and(|resolved| resolved.number == version)
-                || grant.version == current && object.canary_version() == Some(version)
+                || grant.follows_current() && object.canary_version() == Some(version)
                 || held.is_standby && object.canary > 0 && object.current() == version
         })
     }
 }
 
 /// Returns whether a holder has the current version or, as `standby`, the standby version.
-fn is_latest(object: &Secret, held: &HeldVersion) -> bool {
+pub(in crate::state) fn is_latest(object: &Secret, held: &HeldVersion) -> bool {
     held.version == if held.is_standby { object.standby() } else { object.current() }
 }
 
@@ -202,10 +201,13 @@ impl State {
         };
 
         self.add_volume_problems(&mut problems);
+        self.add_restore_problems(&mut problems);
         self.add_holder_problems(&mut problems, now);
         self.add_reported_problems(&mut problems);
 
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
+            // A schedule activates a version even if its canary proved nothing. Warn until a
+            // program has opened it.
             let is_untested = self.canary_outcome(object.id).is_some_and(|outcome| {
                 outcome.result == CanaryResult::Untested && outcome.version == object.current()
             });
@@ -227,7 +229,11 @@ impl State {
         problems
     }
 
+    /// Adds the objects whose holders lag, are stale or are failing, and the rounds that wait for
+    /// one.
     fn add_holder_problems(&self, problems: &mut DeliveryProblems, now: Timestamp) {
+        // Listing holders is expensive, so examine only the objects that have an old version in use
+        // or a failed task.
         let consumed = self.volume_reports().flat_map(|(_, report)| report.held());
         let held = self.tasks.iter().flat_map(|task| task.held.iter().chain(&task.opened));
         let old = held.chain(consumed).filter(|held| {
@@ -244,27 +250,26 @@ impl State {
 
         for (class, object) in self.values_of(suspects.collect()) {
             let groups = self.holders(object);
-            let holders = || groups.values().flat_map(|group| &group.holders);
+            let holders: Vec<_> = groups.values().flat_map(|group| &group.holders).collect();
             let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
             let is_lagging = old.contains(&object.id)
-                && holders().any(|holder| {
-                    holder.needed.iter().any(|held| !is_latest(object, held))
-                        && (holder.needs_operator() || is_late && holder.is_pending())
+                && holders.iter().any(|holder| {
+                    let is_stuck = holder.needs_operator() || (is_late && holder.is_pending());
+                    is_stuck && holder.needed.iter().any(|held| !is_latest(object, held))
                 });
 
-            let entry = || (class, object.name.to_string());
             if is_lagging {
-                problems.lagging.push(entry());
-            } else if holders().any(|holder| holder.state == HolderState::Stale) {
-                problems.stale.push(entry());
+                problems.lagging.push((class, object.name.to_string()));
+            } else if holders.iter().any(|holder| holder.state == HolderState::Stale) {
+                problems.stale.push((class, object.name.to_string()));
             }
-            if holders().any(|holder| {
-                holder.state == HolderState::Failing && holder.kind == HolderKind::Task
-            }) {
-                problems.failing_tasks.push(entry());
+            let mut tasks = holders.iter().filter(|holder| holder.kind == HolderKind::Task);
+            if tasks.any(|task| task.state == HolderState::Failing) {
+                problems.failing_tasks.push((class, object.name.to_string()));
             }
         }
 
+        // A round that is late has a failure, and its own warning.
         let on_time = self
             .scheduled_secrets()
             .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()));
@@ -294,6 +299,8 @@ impl State {
         problems.failed_restarts = waiting.into_iter().cloned().collect();
     }
 
+    /// Adds what a node reports about one container or unit. Empty texts mean that there is no
+    /// problem.
     fn add_problems_of(
         &self,
         holder: &ReportedHolder,
@@ -345,6 +352,7 @@ impl State {
 
         for volume in self.volumes() {
             let name = &volume.spec.name;
+            // A dormant worker may return, so it counts as a place for the volume.
             let mut nodes = self.nodes().map(AsRef::as_ref).chain(self.restore.dormant_workers());
             if !nodes.any(|node| volume.spec.admits(node)) {
                 problems.unplaced_volumes.push(name.to_string());
@@ -362,15 +370,17 @@ impl State {
             }
         }
 
+        let driverless = self.volume_reports().filter(|(_, report)| report.needs_driver);
+        problems.driverless_nodes = driverless.map(|(node, _)| self.node_name(node)).collect();
+    }
+
+    fn add_restore_problems(&self, problems: &mut DeliveryProblems) {
         problems.dormant_workers =
             self.restore.dormant_workers().map(|node| node.hostname.clone()).collect();
         problems.is_restore_confirmed = self.restore.is_confirmed;
         let disputed = self.restore.nodes.values().filter(|record| record.claims > 1);
         problems.claimed_twice = disputed.map(|record| record.node.id.to_string()).collect();
         problems.newer_files = self.newer_files().collect();
-
-        let driverless = self.volume_reports().filter(|(_, report)| report.needs_driver);
-        problems.driverless_nodes = driverless.map(|(node, _)| self.node_name(node)).collect();
     }
 
     fn values_of(&self, ids: BTreeSet<ObjectId>) -> impl Iterator<Item = (Class, &Secret)> {

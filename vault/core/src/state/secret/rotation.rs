@@ -118,7 +118,8 @@ impl State {
             }
             DueStep::RunJob(job) => {
                 self.rerun_job(stamp, job)?;
-                (rotation.step_at, rotation.retry_at) = (stamp.at, None);
+                rotation.step_at = stamp.at;
+                rotation.retry_at = None;
                 format!("runs job {}", self.holder_name(job))
             }
             DueStep::StopJob(job) => {
@@ -128,6 +129,7 @@ impl State {
             DueStep::Fail(failure) => self.fail(stamp, rotation, failure),
             DueStep::RollOut(version) => self.roll_out(stamp, &secret, rotation, version)?,
             DueStep::Complete(version) => {
+                // The round records 0 if the replaced version is unknown.
                 let previous = secret.tags.get(&VersionLabel::previous()).unwrap_or_default();
                 rotation.complete(version, previous, stamp.at)
             }
@@ -141,11 +143,11 @@ impl State {
                 format!("halted: the canary of v{version} failed")
             }
             DueStep::Report(problem) => {
-                (rotation.failures, rotation.retry_at, rotation.failure) = (0, None, problem);
-                self.audited_problem(rotation).map_or_else(
-                    || "is no longer stuck".to_owned(),
-                    |reason| format!("stuck: {reason}"),
-                )
+                rotation.set_problem(problem);
+                match self.audited_problem(rotation) {
+                    Some(reason) => format!("stuck: {reason}"),
+                    None => "is no longer stuck".to_owned(),
+                }
             }
         })
     }
@@ -232,8 +234,16 @@ impl State {
 
 impl Rotation {
     fn enter(&mut self, step: RoundStep, now: Timestamp) {
-        (self.step, self.step_at) = (step, now);
-        (self.failures, self.retry_at, self.failure) = (0, None, None);
+        self.step = step;
+        self.step_at = now;
+        self.set_problem(None);
+    }
+
+    /// Records why the schedule is stuck, if it is, and forgets any failed attempts.
+    fn set_problem(&mut self, problem: Option<Failure>) {
+        self.failure = problem;
+        self.failures = 0;
+        self.retry_at = None;
     }
 
     /// Ends the round. The interval counts from now, so missed rounds are skipped.

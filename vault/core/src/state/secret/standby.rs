@@ -84,6 +84,12 @@ impl State {
         self.is_unreachable(task.node) && task.held.iter().any(|held| is_scheduled(held.object))
     }
 
+    /// Returns whether a task was given up while its node is unreachable, and so may still be
+    /// running.
+    pub(super) fn is_lost(&self, task: &Task) -> bool {
+        task.status.state == TaskState::Orphaned && self.is_unreachable(task.node)
+    }
+
     /// Returns whether a node is still a member, but has stopped reporting.
     pub(in crate::state) fn is_unreachable(&self, node: NodeId) -> bool {
         self.node(node).is_some() && !self.is_ready(node)
@@ -91,6 +97,7 @@ impl State {
 }
 
 impl HolderSearch<'_> {
+    /// Returns the most urgent blocker among all holders, or `None` if the round may go on.
     fn run(&self) -> Option<Blocker> {
         if self.secret.rotation().is_some_and(|rotation| rotation.is_forced) {
             return None;
@@ -107,12 +114,10 @@ impl HolderSearch<'_> {
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
 
         let mut blockers = Vec::new();
-        for (name, group) in
-            state.holders(self.secret).iter().filter(|(name, _)| self.waits_for(name))
-        {
-            blockers.extend(
-                group.holders.iter().filter_map(|holder| self.holder_blocker(name, holder)),
-            );
+        let groups = state.holders(self.secret);
+        for (name, group) in groups.iter().filter(|(name, _)| self.waits_for(name)) {
+            let holders = group.holders.iter();
+            blockers.extend(holders.filter_map(|holder| self.holder_blocker(name, holder)));
         }
         blockers.extend(services.iter().filter_map(|service| self.find_task_blocker(*service)));
         blockers.extend(nodes.into_iter().filter_map(|node| self.find_volume_blocker(node)));
@@ -149,11 +154,11 @@ impl HolderSearch<'_> {
         let blocking = state.tasks.of_service(id).filter(|task| {
             let is_in_transit =
                 !expected.is_standby && state.may_hold_unreported(task) && task.seen < moved_index;
-            // The task was orphaned before the secret had a schedule.
-            let is_lost =
-                task.status.state == TaskState::Orphaned && state.is_unreachable(task.node);
-            is_in_transit || is_lost && is_granted
+            // Such a task was orphaned before the secret had a schedule.
+            let is_lost = is_granted && state.is_lost(task);
+            is_in_transit || is_lost
         });
+        // Prefer a node that is down, because that is reported at once.
         let task = blocking.min_by_key(|task| (!self.is_down(task.node), task.node))?;
 
         let name = state.holder_name(id);
@@ -194,10 +199,10 @@ impl HolderSearch<'_> {
         (is_held || self.state.may_omit(usage, self.secret.id)) && self.waits_for(&usage.volume)
     }
 
+    /// Returns a blocker if the round must wait for this holder in the service or volume `service`.
     fn holder_blocker(&self, service: &str, holder: &Holder) -> Option<Blocker> {
-        if self.expected.is_standby
-            && self.state.service_named(service).is_some_and(|service| service.spec.is_job())
-        {
+        let is_job = self.state.service_named(service).is_some_and(|found| found.spec.is_job());
+        if self.expected.is_standby && is_job {
             return None;
         }
 
@@ -228,6 +233,7 @@ impl HolderSearch<'_> {
 
         let mut blocker = self.lagging_holder_blocker(service, &name, holder.node, &advice);
         if is_stale {
+            // The program may still reload by itself. Give it a tenth of the interval.
             blocker.grace_secs = self.secret.rotation().map_or(0, |rotation| {
                 (rotation.schedule.every_secs / 10).max(STALE_GRACE_SECS_MIN)
             });
@@ -286,7 +292,7 @@ fn find_pinned_grant(service: &Service, secret: &Secret) -> Option<Blocker> {
     Some(new_blocker(name, reason, 0))
 }
 
-fn new_blocker(service: &str, reason: String, grace_secs: u64) -> Blocker {
+pub(super) fn new_blocker(service: &str, reason: String, grace_secs: u64) -> Blocker {
     Blocker { cause: Failure { service: service.to_owned(), reason }, grace_secs }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::replace_if_older;
 use crate::access::{Binding, Kind, Names, Permissions, RefusalKind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::id::ObjectId;
@@ -227,6 +228,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Restores secrets from the trash. Every name is checked first, so that all of them return or
+    /// none.
     fn undelete(&mut self, stamp: &mut Stamp, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
         let kind = ObjectKind::Secret;
         let mut names = BTreeSet::new();
@@ -244,10 +247,9 @@ impl State {
 
         for id in ids {
             let Some(deleted) = self.trash.remove(*id) else { continue };
-            let DeletedSecret { secret } = Arc::unwrap_or_clone(deleted);
-            let meta = stamp.updated(secret.meta);
+            let DeletedSecret { mut secret } = Arc::unwrap_or_clone(deleted);
             stamp.record_event(kind, EventAction::Create, secret.id, secret.name.shared());
-            let mut secret = Secret { meta, ..secret };
+            secret.meta = stamp.updated(secret.meta);
             secret.pause_rotation(stamp.index);
 
             // Its versions count as new ones, and no longer as those in the trash.
@@ -266,8 +268,7 @@ impl State {
     pub(in crate::state) fn reseal_deleted(&mut self, id: ObjectId, number: u32, sealed: Sealed) {
         let Some(mut deleted) = self.trash.get(id).cloned() else { return };
         let version = deleted.secret.versions.iter_mut().find(|version| version.number == number);
-        if let Some(version) = version.filter(|version| version.sealed.epoch < sealed.epoch) {
-            version.sealed = sealed;
+        if replace_if_older(version.map(|version| &mut version.sealed), sealed) {
             self.trash.insert(deleted);
         }
     }

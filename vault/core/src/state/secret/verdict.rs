@@ -20,7 +20,8 @@ pub enum ChangeState {
     /// The list of holders may be incomplete.
     Unconfirmed,
     Waiting,
-    /// The change waits for something that is broken: a node is down, or a holder has not recovered.
+    /// The change waits for something that is broken: a node is down, or a holder has not
+    /// recovered.
     Blocked,
     /// Waiting will not help.
     Failed,
@@ -106,24 +107,30 @@ impl State {
 
         // Until every node has the files, a failure may still be that of an earlier change.
         let is_updating = copies.iter().any(|copy| !copy.has_failed());
-        let judged = copies.iter().chain(holders.values());
-        let judged = judged.filter(|holder| !is_updating || !holder.has_failed());
-        self.judge(&judged.map(|holder| (name, holder)).collect::<Vec<_>>(), blind_spots)
+        let mut judged: Vec<_> =
+            copies.iter().chain(holders.values()).map(|holder| (name, holder)).collect();
+        if is_updating {
+            judged.retain(|(_, holder)| !holder.has_failed());
+        }
+        self.judge(&judged, blind_spots)
     }
 
+    /// Derives a verdict from the worst holder. Each holder follows the name of its service or
+    /// volume.
     fn judge(&self, holders: &[(&str, &Holder)], blind_spots: Vec<String>) -> Verdict {
         // Among equals, name a failing holder and not one that waits for it, and then the first.
         let worst = holders.iter().rev().max_by_key(|(_, holder)| {
             (holder.change_state(), holder.state, holder.kind != HolderKind::Volume)
         });
         let mut verdict = Verdict { blind_spots, ..Verdict::default() };
-        if let Some((name, holder)) =
-            worst.filter(|(_, holder)| holder.change_state() > verdict.state)
+        if let Some(&(name, holder)) = worst
+            && holder.change_state() != ChangeState::Done
         {
             verdict.state = holder.change_state();
-            verdict.holder = Some(((*name).to_owned(), (*holder).clone()));
+            verdict.holder = Some((name.to_owned(), holder.clone()));
         }
 
+        // Do not report success while some holders may be unknown.
         if verdict.state < ChangeState::Unconfirmed && !verdict.blind_spots.is_empty() {
             verdict.state = ChangeState::Unconfirmed;
             verdict.holder = None;

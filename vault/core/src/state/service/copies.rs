@@ -106,6 +106,7 @@ impl State {
     }
 
     /// Rejects a change that takes a volume from a node that has, or may have, holders of it.
+    /// `after` is the state with that change applied.
     pub fn refuse_displacement(
         &self,
         after: &Self,
@@ -124,19 +125,21 @@ impl State {
                 continue;
             }
 
-            let reported =
-                usage.holders.iter().map(|holder| format!("{} {}", holder.kind, holder.name));
-            let is_incomplete = usage.is_truncated || !report.blind_spot.is_empty();
-            let unknown = is_incomplete.then(|| "unknown holders".to_owned());
+            let reported = usage.holders.iter();
+            let mut names: Vec<_> =
+                reported.map(|holder| format!("{} {}", holder.kind, holder.name)).collect();
+            if usage.is_truncated || !report.blind_spot.is_empty() {
+                names.push("unknown holders".to_owned());
+            }
 
             let node = self.node_name(id);
-            let names = reported.chain(unknown);
-            if permissions.may(Verb::See, Kind::Service, &usage.volume) {
-                holders.extend(
-                    names.map(|name| format!("{name} on {node} (volume {})", usage.volume)),
-                );
+            let volume = &usage.volume;
+            if permissions.may(Verb::See, Kind::Service, volume) {
+                holders
+                    .extend(names.iter().map(|name| format!("{name} on {node} (volume {volume})")));
             } else {
-                holders.extend(names.map(|_| format!("a holder on {node} (hidden from you)")));
+                holders
+                    .extend(names.iter().map(|_| format!("a holder on {node} (hidden from you)")));
             }
         }
 
@@ -170,6 +173,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Removes a volume's files from a node that is no longer part of its placement.
     pub(in crate::state) fn evict_volume(
         &mut self,
         stamp: &mut Stamp,
@@ -179,10 +183,8 @@ impl State {
         let volume = self.services.get(id.object());
         let name = &volume.ok_or_else(|| not_found(ObjectKind::Volume, id.object()))?.spec.name;
         let host = self.node_name(node);
-        let copy = self
-            .tasks
-            .of_service(id)
-            .find(|task| task.node == node && !task.status.state.has_ended());
+        let copy = self.tasks.live(id).find(|task| task.node == node);
+
         let text = match copy {
             Some(copy) if self.is_displaced(copy) => {
                 let change = TaskChange::Desire(copy.id, TaskState::Remove);

@@ -134,16 +134,13 @@ impl State {
         Expansion { is_incomplete, ..restricted }
     }
 
+    /// Chooses the grants for a spec's folders. `present` are the grants from before the change.
     fn select(&self, spec: &ServiceSpec, present: &[Grant], additions: Additions) -> Expansion {
         let may_add = additions == Additions::All;
         let folders = &spec.task.environment.folders;
-        let mut named = spec.clone();
-        let grants = spec.task.grants.iter().filter(|grant| !grant.is_followed());
-        let grants = grants.cloned().collect();
-        named.task = Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) });
-        self.name_variables(&mut named);
-        self.list_field_sources(&mut named);
-        let mut selection = Selection::new(self, &named, present);
+        let mut expanded = self.without_followed_grants(spec);
+
+        let mut selection = Selection::new(self, &expanded, present);
         let is_unapproved = additions == Additions::None;
         #[cfg(any(test, feature = "planted"))]
         let is_unapproved =
@@ -154,8 +151,12 @@ impl State {
         }
 
         let mut all = folders.iter().flat_map(|folder| self.secrets_in(folder));
-        let is_crowded = may_add && all.nth(EXAMINED_MAX).is_some();
-        for folder in folders.iter().rev().filter(|_| !is_crowded) {
+        if may_add && all.nth(EXAMINED_MAX).is_some() {
+            return self.select_when_outgrown(spec, present);
+        }
+
+        // A later folder overrides an earlier one, so it chooses first.
+        for folder in folders.iter().rev() {
             let secrets = if may_add {
                 self.secrets_in(folder).collect()
             } else {
@@ -163,16 +164,30 @@ impl State {
             };
             selection.add_folder(self, folder, secrets);
         }
+
         let Selection { mut grants, problems, .. } = selection;
         grants.sort_by(|a, b| a.target.cmp(&b.target));
-        let task = Arc::make_mut(&mut named.task);
-        task.grants.extend(grants);
-        if may_add && (is_crowded || !self.fits(task)) {
-            let mut kept = self.select(spec, present, Additions::Successors);
-            kept.problems.insert(0, FolderProblem::Outgrown);
-            return Expansion { is_incomplete: true, ..kept };
+        Arc::make_mut(&mut expanded.task).grants.extend(grants);
+        if may_add && !self.fits(&expanded.task) {
+            return self.select_when_outgrown(spec, present);
         }
-        Expansion { spec: named, is_incomplete: !problems.is_empty(), problems }
+        Expansion { spec: expanded, is_incomplete: !problems.is_empty(), problems }
+    }
+
+    /// Keeps what a spec already has from folders that have become too large.
+    fn select_when_outgrown(&self, spec: &ServiceSpec, present: &[Grant]) -> Expansion {
+        let mut kept = self.select(spec, present, Additions::Successors);
+        kept.problems.insert(0, FolderProblem::Outgrown);
+        Expansion { is_incomplete: true, ..kept }
+    }
+
+    /// Returns a spec with only the grants that it names itself, and their variables.
+    fn without_followed_grants(&self, spec: &ServiceSpec) -> ServiceSpec {
+        let mut named = spec.clone();
+        Arc::make_mut(&mut named.task).grants.retain(|grant| !grant.is_followed());
+        self.name_variables(&mut named);
+        self.list_field_sources(&mut named);
+        named
     }
 
     pub(super) fn fits(&self, task: &TaskSpec) -> bool {
@@ -226,15 +241,16 @@ impl State {
 }
 
 impl<'a> Selection<'a> {
+    /// Starts with the paths and variables that `spec` sets itself. `present` are the grants from
+    /// before the change.
     fn new(state: &State, spec: &'a ServiceSpec, present: &'a [Grant]) -> Self {
         let followed = present.iter().filter(|grant| grant.is_followed());
-        let literals = spec
-            .task
-            .env
-            .iter()
-            .filter_map(|entry| VariableName::parse(entry.split('=').next()?).ok());
+        let literals = spec.task.env.iter().filter_map(|entry| entry.split('=').next());
+        let literals = literals.filter_map(|name| VariableName::parse(name).ok());
         let variables = spec.task.grants.iter().filter_map(|grant| grant.variable.clone());
 
+        // A grant is gone if its secret was removed, or is no longer at that path in a followed
+        // folder.
         let (remaining, gone): (Vec<_>, Vec<_>) = followed.clone().partition(|grant| {
             let mut folders = spec.task.environment.folders.iter();
             state.secrets().get(grant.object).is_some()
@@ -273,6 +289,7 @@ impl<'a> Selection<'a> {
         remaining.chain(successors).collect()
     }
 
+    /// Grants those of a folder's secrets that fit, and records why the others are left out.
     fn add_folder(&mut self, state: &State, folder: &Folder, secrets: Vec<&'a Secret>) {
         let named: BTreeSet<_> = self.spec.task.grants.iter().map(|grant| grant.object).collect();
         let fixed = &self.spec.task.environment.fixed_names;
@@ -284,6 +301,7 @@ impl<'a> Selection<'a> {
             .filter_map(|secret| Some((secret, folder.relative(secret.name.as_str())?)))
             .collect();
 
+        // Delivered secrets choose first, so that a new one cannot displace them.
         candidates
             .sort_by_cached_key(|(secret, path)| !self.delivered.contains_key(&(secret.id, path)));
 
@@ -303,10 +321,13 @@ impl<'a> Selection<'a> {
             }
         }
 
+        // Only now reserve the variables. Within a folder a clash is a problem, and between folders
+        // it is an override.
         self.variables.extend(sources.into_keys());
     }
 
-    /// Returns `None` for a secret that is overridden. `sources` are its own folder's variables.
+    /// Builds the grant for a secret at `path`, or returns `None` if it is overridden or has no
+    /// current version. `sources` are the variables that its own folder has set so far.
     fn grant_for(
         &mut self,
         state: &State,
@@ -322,15 +343,17 @@ impl<'a> Selection<'a> {
         }
 
         let is_delivered = self.delivered.contains_key(&(secret.id, path));
-        let is_free = self.has_room_for(path)
-            && (is_delivered || !self.conflicts_with_earlier_folder(state, secret, path));
-        let target = Target::parse(path).ok().filter(|_| is_free);
+        if !self.has_room_for(path)
+            || (!is_delivered && self.conflicts_with_earlier_folder(state, secret, path))
+        {
+            return Err(Omission::Path);
+        }
         let grant = Grant {
             class: Class::Secret,
             object: secret.id,
             version: VersionRef::Label(VersionLabel::current()),
             name: secret.name.clone(),
-            target: target.ok_or(Omission::Path)?,
+            target: Target::parse(path).map_err(|_| Omission::Path)?,
             uid: None,
             gid: None,
             mode: PUBLIC_MODE,
@@ -361,6 +384,7 @@ impl<'a> Selection<'a> {
             return Err(Omission::Dangerous(variable));
         }
 
+        // A shell would run this variable's value, unless it is one plain word.
         let needs_word = !is_allowed && variable.as_str() == STAGE;
         let grant = self.hold_back_unfit(state, secret, grant, needs_word)?;
         Ok(Some(Grant { variable: Some(variable), ..grant }))

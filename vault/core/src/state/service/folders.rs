@@ -79,17 +79,16 @@ impl Permissions {
     pub fn folder_notices(&self, state: &State, names: &BTreeSet<&str>) -> FolderNotices {
         let mut notices = FolderNotices::default();
         for (subscriber, service) in self.subscribers(state, names.iter().copied()) {
-            let is_examined = notices.subscribers.len() < EXAMINED_SUBSCRIBERS_MAX;
-            let problems = is_examined.then(|| state.folder_problems(service));
-            for problem in problems.iter().flatten().filter(|problem| problem.affects(names)) {
-                let description = self.describe_problem(service, problem);
-                notices.warnings.push(format!("{subscriber}: {description}"));
-            }
-            if is_examined && service.spec.task.environment.tag.is_some() {
+            // Finding a subscriber's problems reads its folders again, so only the first few get
+            // this.
+            if notices.subscribers.len() < EXAMINED_SUBSCRIBERS_MAX {
+                let problems = state.folder_problems(service);
+                let relevant = problems.iter().filter(|problem| problem.affects(names));
+                let texts = relevant.map(|problem| self.describe_problem(service, problem));
+                notices.warnings.extend(texts.map(|text| format!("{subscriber}: {text}")));
                 notices.warnings.extend(self.describe_unused(state, service, names));
             }
 
-            notices.warnings.truncate(NOTICES_MAX);
             notices.subscribers.push(subscriber);
             if service.spec.is_volume()
                 && self.may(Verb::See, Kind::Service, service.spec.name.as_str())
@@ -98,6 +97,7 @@ impl Permissions {
             }
         }
 
+        notices.warnings.truncate(NOTICES_MAX);
         notices.subscribers.sort();
         notices
     }
@@ -109,6 +109,8 @@ impl Permissions {
         volume: &Service,
         names: &BTreeSet<&str>,
     ) -> Option<String> {
+        // Only a volume with a tag fills in placeholders.
+        volume.spec.task.environment.tag.as_ref()?;
         let folder = volume.spec.live_folders().first()?;
         let secrets = names
             .iter()
@@ -289,8 +291,8 @@ impl State {
         spec: ServiceSpec,
     ) -> Result<(ServiceSpec, bool), Refusal> {
         let task = &spec.task;
-        if task.environment == Environment::default() && !task.grants.iter().any(Grant::is_followed)
-        {
+        let has_followed = task.grants.iter().any(Grant::is_followed);
+        if task.environment == Environment::default() && !has_followed {
             return Ok((spec, false));
         }
 
@@ -306,12 +308,16 @@ impl State {
             return Ok((spec, existing.is_some_and(|service| service.is_incomplete)));
         }
 
+        // New secrets need the approval of this caller, or that of an earlier one who still has the
+        // permission.
         let may_add = match existing {
             Some(service) if stamp.approves_folders => !self.is_frozen(service.id),
             Some(service) => self.is_approved(service, &spec),
             None => stamp.approves_folders,
         };
         let expansion = self.expand(&spec, before.map_or(&[], |task| &task.grants), may_add);
+
+        // Folders that have merely grown too large must not block an unrelated update.
         let is_changed = before.is_none_or(|before| before.environment != task.environment);
         if is_changed && expansion.problems.contains(&FolderProblem::Outgrown) {
             let text = format!("{} {}: {}", spec.kind(), spec.name, FolderProblem::Outgrown);
@@ -377,6 +383,8 @@ impl State {
         let may_add = self.is_approved(before, &before.spec);
         let Expansion { spec, is_incomplete, .. } =
             self.expand(&before.spec, &before.spec.task.grants, may_add);
+
+        // Without a change to the grants, there is no event and no task to replace.
         if spec == before.spec {
             if is_incomplete != before.is_incomplete {
                 let service = Service { is_incomplete, ..before.clone() };
@@ -388,6 +396,7 @@ impl State {
         let meta = stamp.updated(before.meta);
         let service = Service { meta, is_incomplete, ..before.clone() };
         self.restore.record_removals(&service, Some(&spec));
+        // A volume changes in place, while a service needs a rolling update.
         let changed = if spec.is_volume() {
             Service { spec, ..service }
         } else {

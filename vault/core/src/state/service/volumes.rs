@@ -17,6 +17,7 @@ use crate::service::volume::{
 use crate::service::{Service, TaskSpec};
 use crate::state::State;
 use crate::state::command::Outcome;
+use crate::state::secret::problems::is_latest;
 use crate::time::Timestamp;
 
 /// How many opened versions are stored for each of a task's grants, on average. A secret has
@@ -120,9 +121,11 @@ impl State {
         }
     }
 
-    /// Checks whether a filtered report says only that programs have caught up. Such a report can
-    /// wait, because they merely stay stale or settling. Returns the index of their latest rotation.
+    /// If a filtered report says only that programs have opened the newest versions, returns the
+    /// log index of the latest change to those objects. Such a report can wait, because the
+    /// programs merely stay stale or settling until it is stored.
     pub fn caught_up_with(&self, node: NodeId, report: &HolderReport) -> Option<u64> {
+        // The versions that each program had opened before, and has opened now.
         let mut changes = Vec::new();
         match report {
             HolderReport::Tasks(tasks) => {
@@ -136,18 +139,22 @@ impl State {
             }
         }
 
-        let newest = |held: &HeldVersion| {
-            let object = self.any_value(held.object)?;
-            let version = if held.is_standby { object.standby() } else { object.current() };
-            Some(HeldVersion { version, ..*held })
-        };
-        let is_caught_up = |(old, new)| old == new || newest(old).as_ref() == Some(new);
-        let can_wait = changes.iter().all(|(before, after)| {
-            before.len() == after.len() && before.iter().zip(*after).all(is_caught_up)
-        });
+        for (before, after) in &changes {
+            let mut pairs = before.iter().zip(*after);
+            if before.len() != after.len() || !pairs.all(|(old, new)| self.is_reload(old, new)) {
+                return None;
+            }
+        }
 
-        let opened = changes.into_iter().flat_map(|(_, after)| after).filter(|_| can_wait);
+        let opened = changes.into_iter().flat_map(|(_, after)| after);
         opened.filter_map(|held| Some(self.any_value(held.object)?.meta.version_index)).max()
+    }
+
+    /// Returns whether a program has kept a version, or has gone on to the latest one.
+    fn is_reload(&self, old: &HeldVersion, new: &HeldVersion) -> bool {
+        let is_same_grant = old.object == new.object && old.is_standby == new.is_standby;
+        let object = self.any_value(new.object);
+        old == new || (is_same_grant && object.is_some_and(|object| is_latest(object, new)))
     }
 
     fn filter_opens(
@@ -166,8 +173,9 @@ impl State {
         (opened != task.opened).then_some(opened)
     }
 
-    /// A node may only report the volumes and objects of its own tasks, and those that it has
-    /// reported before. Otherwise it could block other users' restarts and `destroy` commands.
+    /// Returns a node's report as it would be stored, or `None` if it changes nothing. A node may
+    /// only report the volumes and objects of its own tasks, and those that it has reported before.
+    /// Otherwise it could block other users' restarts and `destroy` commands.
     fn filter_volume_report(
         &self,
         node: NodeId,
@@ -177,24 +185,28 @@ impl State {
         self.node(node)?;
         let empty = VolumeReport::default();
         let before = self.volume_report(node).unwrap_or(&empty);
-        let tasks = || self.tasks.on_node(node);
-        let mut volumes: BTreeSet<_> = tasks().map(|task| self.holder_name(task.service)).collect();
-        volumes.extend(before.volumes.iter().map(|usage| usage.volume.clone()));
-        let grants =
-            tasks().filter_map(|task| self.task_spec(task)).flat_map(|spec| openable(spec));
-        let objects = grants.chain(before.held().map(|held| held.object));
-        let certificates = tasks().map(|task| task.service.object());
-        let objects: BTreeSet<_> = objects.chain(certificates).collect();
+
+        let mut volumes: BTreeSet<_> =
+            before.volumes.iter().map(|usage| usage.volume.clone()).collect();
+        let mut objects: BTreeSet<_> = before.held().map(|held| held.object).collect();
+        for task in self.tasks.on_node(node) {
+            volumes.insert(self.holder_name(task.service));
+            objects.extend(self.task_spec(task).into_iter().flat_map(|spec| openable(spec)));
+            // A volume's certificates are reported under its own ID.
+            objects.insert(task.service.object());
+        }
         let mut report = report.bounded();
 
-        // Only a restore loses files. The cluster cannot check a volume whose placement it has lost,
-        // so it takes the node's word for that until an admin accepts the backup.
+        // Only a restore loses files. The cluster cannot check a volume whose placement it has
+        // lost, so it takes the node's word for that until an admin accepts the backup.
         report.newer_files.retain(|entry| {
             let (volume, path) = entry.split_once('/').unwrap_or_default();
             let may_be_lost = self.restore.keeps_newer() || before.newer_files.contains(entry);
-            self.restore.epoch > 0 && (volumes.contains(volume) || path == "*" && may_be_lost)
+            let is_lost_volume = path == "*" && may_be_lost;
+            self.restore.epoch > 0 && (volumes.contains(volume) || is_lost_volume)
         });
 
+        // Removing each name as it is seen also drops duplicates.
         report.volumes.retain(|usage| volumes.remove(&usage.volume));
         for usage in &mut report.volumes {
             usage.shown.sort_unstable();
@@ -278,8 +290,7 @@ impl State {
 
     /// Returns the nodes on which a service has a task that has not exited.
     pub fn nodes_running(&self, service: &Service) -> BTreeSet<NodeId> {
-        let tasks = self.tasks.of_service(service.id);
-        tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node).collect()
+        self.tasks.live(service.id).map(|task| task.node).collect()
     }
 
     /// Rejects the removal of a volume that a container or systemd unit uses, or may be using.

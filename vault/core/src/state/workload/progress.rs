@@ -117,31 +117,34 @@ impl Permissions {
 
 impl State {
     pub fn certificate_status(&self, record: &Record, now_secs: u64) -> CertificateStatus {
-        let has_requester = || match record.request.requester {
-            Requester::Service { service, grant } => {
-                self.workload.shared.contains_key(&(service, grant))
-                    && self.uses_shared(service, grant)
-            }
-            Requester::Task { task, node, grant, .. } => {
-                let spec = self.task_on(node, task).ok().and_then(|(_, task)| self.task_spec(task));
-                spec.is_some_and(|spec| {
-                    spec.certificates.iter().any(|granted| granted.digest() == grant)
-                })
-            }
-            Requester::User | Requester::Acme { .. } => true,
-        };
         if record.revoked.is_some() {
             CertificateStatus::Revoked
         } else if record.expiry_secs < now_secs {
             CertificateStatus::Expired
         } else if self.workload.authority.as_ref().is_none_or(|ca| ca.ca(record.issuer).is_none()) {
             CertificateStatus::Untrusted
-        } else if record.is_replaced || !has_requester() {
+        } else if record.is_replaced || !self.has_requester(record) {
             CertificateStatus::Replaced
         } else if record.is_overdue(now_secs) {
             CertificateStatus::Overdue
         } else {
             CertificateStatus::Valid
+        }
+    }
+
+    /// Returns whether the service or task that requested a certificate still uses it.
+    fn has_requester(&self, record: &Record) -> bool {
+        match record.request.requester {
+            Requester::Service { service, grant } => {
+                self.workload.shared.contains_key(&(service, grant))
+                    && self.uses_shared(service, grant)
+            }
+            Requester::Task { task, node, grant, .. } => {
+                let spec = self.task_on(node, task).ok().and_then(|(_, task)| self.task_spec(task));
+                spec.is_some_and(|spec| spec.certificates.iter().any(|used| used.digest() == grant))
+            }
+            // Coffer cannot tell whether these are still in use.
+            Requester::User | Requester::Acme { .. } => true,
         }
     }
 
@@ -152,31 +155,13 @@ impl State {
             self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
         let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
 
-        let mut has_old = false;
-        let mut counts = BTreeMap::new();
-        for record in self.workload.records.after(None) {
+        let mut old: Vec<_> = self.workload.records.after(None).map(Arc::as_ref).collect();
+        old.retain(|record| {
             let is_reissued =
                 phase == Phase::Reissuing && self.workload.is_under_active_root(record);
-            if is_reissued || !self.certificate_status(record, now_secs).is_accepted() {
-                continue;
-            }
-            has_old = true;
-            if record.request.requester.service().is_none() {
-                let requester = (record.request.scope(), record.request.requester_name());
-                let (_, count) = counts.entry(requester).or_insert((record.serial, 0_usize));
-                *count = count.saturating_add(1);
-            }
-        }
-
-        let mut blockers = BTreeSet::new();
-        for ((scope, requester), (first, count)) in counts {
-            let noun = if count == 1 { "certificate" } else { "certificates" };
-            let text = format!(
-                "{requester} has {count} {noun} from the old root ({scope}), starting with {:.12}",
-                first.to_string()
-            );
-            blockers.insert(Blocker { needs_operator: true, scope: scope.to_owned(), text });
-        }
+            !is_reissued && self.certificate_status(record, now_secs).is_accepted()
+        });
+        let mut blockers = external_blockers(&old);
 
         let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
         let certificates = self.services.iter().flat_map(|service| self.task_certificates(service));
@@ -186,7 +171,7 @@ impl State {
         for mut blocker in tasks.chain(copies) {
             blocker.needs_operator |= is_late;
             // Once the old root has no valid certificate left, an operator has nothing to protect.
-            if has_old || !blocker.needs_operator {
+            if !old.is_empty() || !blocker.needs_operator {
                 blockers.insert(blocker);
             }
         }
@@ -218,6 +203,8 @@ impl State {
         has_holders.then_some(Blocker { needs_operator: true, scope, text })
     }
 
+    /// Returns what a root rotation still needs from the task that holds a certificate, if
+    /// anything.
     fn task_blocker(
         &self,
         certificate: &TaskCertificateState<'_>,
@@ -227,6 +214,7 @@ impl State {
         let required_revision = match phase {
             Phase::Distributing { since_index, .. } => since_index,
             Phase::Reissuing | Phase::Stable => {
+                // No revision is enough until the task has a certificate from the new root.
                 let new =
                     certificate.record.filter(|record| self.workload.is_under_active_root(record));
                 new.map_or(u64::MAX, |record| record.index)
@@ -237,14 +225,10 @@ impl State {
         let noun = if certificate.service.spec.is_volume() { "volume" } else { "task" };
         let scope = certificate.service.spec.name.to_string();
         let task = format!("{noun} {name} on {}", self.node_name(certificate.task.node));
-        let is_notified = certificate.grant.signal.is_some() || certificate.grant.exec.is_some();
 
         let Some(holding) = certificate.holding else {
-            return Some(Blocker {
-                needs_operator: false,
-                scope,
-                text: format!("{task} is starting"),
-            });
+            let text = format!("{task} is starting");
+            return Some(Blocker { needs_operator: false, scope, text });
         };
         let report = &holding.report;
         let is_loaded = report.loaded_revision >= required_revision;
@@ -255,7 +239,7 @@ impl State {
             (is_down, format!("{task} has not received the new files"))
         } else if !is_loaded && certificate.service.spec.is_volume() {
             (true, format!("the users of volume {scope} may not have reloaded its files"))
-        } else if !is_loaded && !is_notified {
+        } else if !is_loaded && !certificate.grant.notifies() {
             (true, format!("{task} has no signal or command, and was not restarted"))
         } else if !is_loaded || now_secs.abs_diff(holding.at_secs) < RELOAD_SECS {
             (false, format!("{task} is reloading"))
@@ -279,17 +263,15 @@ impl State {
         let mut failing = Vec::new();
         let mut unloaded = Vec::new();
         for service in self.services.iter() {
-            let is_failing = self.task_certificates(service).any(|certificate| {
+            let certificates: Vec<_> = self.task_certificates(service).collect();
+            let is_failing = certificates.iter().any(|certificate| {
                 certificate.holding.is_some_and(|holding| !holding.report.error.is_empty())
                     || certificate.record.is_some_and(|record| record.is_overdue(now_secs))
             });
             if is_failing {
                 failing.push(service.spec.name.to_string());
             }
-            let mut certificates = self.task_certificates(service);
-            if certificates
-                .any(|certificate| self.uses_expiring_certificate(&certificate, now_secs))
-            {
+            if certificates.iter().any(|held| self.uses_expiring_certificate(held, now_secs)) {
                 unloaded.push(service.spec.name.to_string());
             }
         }
@@ -400,4 +382,25 @@ impl State {
         }
         keys
     }
+}
+
+/// Returns a blocker for each user or ACME account that has certificates from the old root. Coffer
+/// cannot renew those itself.
+fn external_blockers(old: &[&Record]) -> BTreeSet<Blocker> {
+    let mut by_requester = BTreeMap::<_, Vec<_>>::new();
+    for record in old.iter().filter(|record| record.request.requester.service().is_none()) {
+        let requester = (record.request.scope(), record.request.requester_name());
+        by_requester.entry(requester).or_default().push(record.serial);
+    }
+
+    let blockers = by_requester.into_iter().filter_map(|((scope, requester), serials)| {
+        let count = serials.len();
+        let noun = if count == 1 { "certificate" } else { "certificates" };
+        let first = serials.first()?.to_string();
+        let text = format!(
+            "{requester} has {count} {noun} from the old root ({scope}), starting with {first:.12}"
+        );
+        Some(Blocker { needs_operator: true, scope: scope.to_owned(), text })
+    });
+    blockers.collect()
 }

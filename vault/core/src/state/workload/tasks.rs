@@ -62,6 +62,11 @@ impl TaskCertificateState<'_> {
 }
 
 impl CertificateGrant {
+    /// Returns whether the program gets a signal or a command when its files change.
+    pub(in crate::state) fn notifies(&self) -> bool {
+        self.signal.is_some() || self.exec.is_some()
+    }
+
     /// Identifies what the grant asks the CA for. Other changes to a service keep its certificate.
     pub(in crate::state) fn digest(&self) -> ObjectId {
         let addresses = self.addresses.iter().map(|address| match address {
@@ -89,38 +94,9 @@ impl CertificateGrant {
         requester: Requester,
         variables: Variables,
     ) -> Result<CertificateRequest, AccessRefusal> {
-        let invalid = |reason: String| {
+        let names = self.names(profile, &variables).map_err(|reason| {
             RefusalKind::Invalid.with_message(format!("certificate {}: {reason}", self.target))
-        };
-
-        let templates = if self.dns.is_empty() {
-            profile.exact_templates(&variables)
-        } else {
-            self.dns.iter().collect()
-        };
-        let mut names = Vec::new();
-        for template in templates {
-            let text = variables.render(template).ok_or_else(|| {
-                invalid("the node's hostname is invalid or unconfirmed; see: coffer node confirm --help".to_owned())
-            })?;
-            let name =
-                DnsName::parse(&text).map_err(|error| invalid(format!("{text}: {error}")))?;
-            names.push(Name::Dns(name));
-        }
-
-        for address in &self.addresses {
-            let address = match address {
-                CertificateAddress::Fixed(address) => Some(*address),
-                CertificateAddress::Node => variables.address,
-            };
-            let address =
-                address.ok_or_else(|| invalid("the node's address is unknown".to_owned()))?;
-            names.push(Name::Ip(address.to_canonical()));
-        }
-
-        let mut seen = BTreeSet::new();
-        names.retain(|name| seen.insert(name.clone()));
-
+        })?;
         Ok(CertificateRequest {
             profile: self.profile.clone(),
             requester,
@@ -131,6 +107,39 @@ impl CertificateGrant {
             ttl_secs: self.ttl_secs,
             replaces: None,
         })
+    }
+
+    /// Returns the distinct names to certify, or the reason that one of them is unknown or invalid.
+    fn names(&self, profile: &Profile, variables: &Variables) -> Result<Vec<Name>, String> {
+        // Without names of its own, a grant gets those that the profile spells out.
+        let templates = if self.dns.is_empty() {
+            profile.exact_templates(variables)
+        } else {
+            self.dns.iter().collect()
+        };
+
+        let mut names = Vec::new();
+        for template in templates {
+            let text = variables.render(template).ok_or(
+                "the node's hostname is invalid or unconfirmed; see: coffer node confirm --help",
+            )?;
+            names.push(Name::Dns(
+                DnsName::parse(&text).map_err(|error| format!("{text}: {error}"))?,
+            ));
+        }
+        for address in &self.addresses {
+            let address = match address {
+                CertificateAddress::Fixed(address) => *address,
+                CertificateAddress::Node => {
+                    variables.address.ok_or("the node's address is unknown")?
+                }
+            };
+            names.push(Name::Ip(address.to_canonical()));
+        }
+
+        let mut seen = BTreeSet::new();
+        names.retain(|name| seen.insert(name.clone()));
+        Ok(names)
     }
 }
 
@@ -170,24 +179,26 @@ impl State {
     ) -> Result<TaskCertificatePlan, AccessRefusal> {
         let (service, task) = self.task_on(node, task_request.task)?;
         // A task with an older spec is renewed only while its service still uses the profile.
-        let is_granted = |grant: &&CertificateGrant| {
+        let grant = self.grant_at(task, task_request.position).filter(|grant| {
             service.spec.task.certificates.iter().any(|current| current.profile == grant.profile)
-        };
-        let grant =
-            self.grant_at(task, task_request.position).filter(is_granted).ok_or_else(|| {
-                RefusalKind::Denied.with_message("the service no longer has this certificate")
-            })?;
+        });
+        let grant = grant.ok_or_else(|| {
+            RefusalKind::Denied.with_message("the service no longer has this certificate")
+        })?;
 
+        // Find the latest certificate. The node chooses `held`, so check whose it is.
         let requester = requester_of(task, grant);
-        let shared = self.workload.shared.get(&(service.id, grant.digest()));
-        let shared = shared.filter(|_| grant.per == Per::Service);
-        let latest = if grant.per == Per::Task {
-            task_request.held
-        } else {
-            shared.map(|shared| shared.serial)
+        let shared = match grant.per {
+            Per::Service => self.workload.shared.get(&(service.id, grant.digest())),
+            Per::Task => None,
         };
-        let record = latest.and_then(|serial| self.workload.certificate(serial));
-        let record = record.filter(|record| record.request.requester == requester);
+        let latest = match grant.per {
+            Per::Service => shared.map(|shared| shared.serial),
+            Per::Task => task_request.held,
+        };
+        let record = latest
+            .and_then(|serial| self.workload.certificate(serial))
+            .filter(|record| record.request.requester == requester);
 
         let mut variables = match grant.per {
             Per::Service => Variables::default(),
@@ -197,17 +208,20 @@ impl State {
         let profile = self.workload.profile(&grant.profile)?;
         let request = CertificateRequest {
             owner: service.certificate_owner(),
+            // A shared certificate is replaced even if its record has been dropped.
             replaces: latest.filter(|_| record.is_some() || shared.is_some()),
             ..grant.request(&profile, requester, variables)?
         };
 
-        let is_fresh = |record: &&Arc<Record>| {
-            self.workload.is_fresh(record, now_secs) && record.request.names == request.names
-        };
-        if let Some(record) = record.filter(is_fresh).cloned() {
-            return Ok(match shared.filter(|_| task_request.held != latest) {
-                Some(shared) => TaskCertificatePlan::Share(record, Arc::clone(shared)),
-                None => TaskCertificatePlan::Keep(record),
+        if let Some(record) = record.cloned()
+            && self.workload.is_fresh(&record, now_secs)
+            && record.request.names == request.names
+        {
+            return Ok(match shared {
+                Some(shared) if task_request.held != latest => {
+                    TaskCertificatePlan::Share(record, Arc::clone(shared))
+                }
+                Some(_) | None => TaskCertificatePlan::Keep(record),
             });
         }
 
@@ -340,8 +354,7 @@ impl State {
     /// Returns the digests of the shared certificates in all specs that a service's tasks may run.
     pub(super) fn certificate_grants(&self, id: ServiceId) -> BTreeSet<ObjectId> {
         let service = self.services.get(id.object()).into_iter();
-        let specs =
-            service.flat_map(|service| service.earlier_specs.values().chain([&service.spec.task]));
+        let specs = service.flat_map(|service| service.task_specs());
         let grants = specs.flat_map(|spec| &spec.certificates);
         grants.filter(|grant| grant.per == Per::Service).map(CertificateGrant::digest).collect()
     }

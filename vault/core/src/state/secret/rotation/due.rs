@@ -13,7 +13,7 @@ use crate::secret::rotation::{Rotation, RoundStep};
 use crate::service::task::{Task, TaskState};
 use crate::service::{Grant, Service};
 use crate::state::State;
-use crate::state::secret::standby::Blocker;
+use crate::state::secret::standby::{Blocker, new_blocker};
 use crate::time::{Timestamp, format_duration};
 use crate::words::quoted;
 
@@ -110,30 +110,26 @@ impl<'a> Round<'a> {
         Ok(Some(job))
     }
 
+    /// Returns why the schedule cannot run, whatever the state of its job.
     fn reason_to_stop(&self) -> Option<String> {
         let Self { state, secret, rotation, now } = self;
-        let schedule = &self.rotation.schedule;
-        let resume = || {
-            let interval = format_duration(schedule.every_secs);
-            format!("coffer secret update --rotate-every {interval} {}", quoted(&secret.name))
-        };
-
-        if rotation.paused_index.is_some() {
-            return Some(format!(
-                "it is paused because the secret was restored. To resume: {}",
-                resume()
-            ));
-        }
-        if let Some(author) = &rotation.author
+        let schedule = &rotation.schedule;
+        let advice = if rotation.paused_index.is_some() {
+            "it is paused because the secret was restored. To resume".to_owned()
+        } else if let Some(author) = &rotation.author
             && !state.may_schedule(author, secret, schedule, *now)
         {
-            return Some(format!(
-                "{author} set the schedule, but no longer has the permissions that it needs. To take it over: {}",
-                resume()
-            ));
-        }
+            format!(
+                "{author} set the schedule, but no longer has the permissions that it needs. To take it over"
+            )
+        } else {
+            return state.value_problem(secret, schedule, *now);
+        };
 
-        state.value_problem(secret, schedule, *now)
+        // Setting the schedule again resumes it, and makes the caller its author.
+        let interval = format_duration(schedule.every_secs);
+        let name = quoted(&secret.name);
+        Some(format!("{advice}: coffer secret update --rotate-every {interval} {name}"))
     }
 
     fn next_idle_step(&self, job: Option<&Service>) -> Option<DueStep> {
@@ -186,27 +182,21 @@ impl<'a> Round<'a> {
         let others = holders
             .filter(|id| state.services.get(id.object()).is_none_or(|service| may_rotate(service)));
         let mut tasks = others.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
+        let task = tasks.find(|task| !task.status.state.has_ended() || state.is_lost(task))?;
 
-        let task = tasks.find(|task| {
-            !task.status.state.has_ended()
-                || task.status.state == TaskState::Orphaned && state.is_unreachable(task.node)
-        })?;
         let name = state.holder_name(task.service);
         let node = state.node_name(task.node);
-        let is_lasting = state.is_unreachable(task.node);
-        let reason = if is_lasting {
-            format!(
+        if state.is_unreachable(task.node) {
+            let reason = format!(
                 "job {name} may still be running on {node}, which is down. Start the node, or remove it"
-            )
-        } else {
-            format!(
-                "an earlier run of job {name} on {node} has not exited. Wait for it, or restart it: coffer service update --force {name}"
-            )
-        };
-        Some(Blocker {
-            cause: Failure { service: name, reason },
-            grace_secs: if is_lasting { 0 } else { LAG_WARN_SECS },
-        })
+            );
+            // Waiting will not help, so report it at once.
+            return Some(new_blocker(&name, reason, 0));
+        }
+        let reason = format!(
+            "an earlier run of job {name} on {node} has not exited. Wait for it, or restart it: coffer service update --force {name}"
+        );
+        Some(new_blocker(&name, reason, LAG_WARN_SECS))
     }
 
     fn next_testing_step(

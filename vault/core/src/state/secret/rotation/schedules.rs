@@ -24,79 +24,64 @@ impl State {
         change: RotationChange,
     ) -> Result<(), Refusal> {
         let name = secret.name.clone();
-        let existing = secret.rotation().cloned().ok_or_else(|| {
-            invalid(format!(
-                "secret '{name}' has no rotation schedule. Set one with --rotate-every"
-            ))
-        });
-
-        let (detail, rotation) = match change {
-            RotationChange::Set(schedule) => (
-                format!("scheduled {schedule}"),
-                Some(self.with_schedule(stamp, &secret, schedule)?),
-            ),
-            RotationChange::Start => {
-                ("requested".to_owned(), Some(start_round(existing?, stamp.at)?))
+        let detail = match (change, secret.rotation().cloned()) {
+            (RotationChange::Set(schedule), _) => {
+                let detail = format!("scheduled {schedule}");
+                secret.set_rotation(Some(self.with_schedule(stamp, &secret, schedule)?));
+                detail
             }
-            RotationChange::Force => {
+            (_, None) => {
+                return Err(invalid(format!(
+                    "secret '{name}' has no rotation schedule. Set one with --rotate-every"
+                )));
+            }
+            (RotationChange::Start, Some(rotation)) => {
+                secret.set_rotation(Some(start_round(rotation, stamp.at)?));
+                "requested".to_owned()
+            }
+            (RotationChange::Force, Some(rotation)) => {
                 let holders = self.holders(&secret).into_values().flat_map(|group| group.holders);
                 let count = holders.filter(|holder| holder.state >= HolderState::Stale).count();
-                let rotation = Rotation { is_forced: true, ..start_round(existing?, stamp.at)? };
-                (format!("forced; holders that may break: {count}"), Some(rotation))
+                let rotation = Rotation { is_forced: true, ..start_round(rotation, stamp.at)? };
+                secret.set_rotation(Some(rotation));
+                format!("forced; holders that may break: {count}")
             }
-            RotationChange::Remove => {
-                self.cancel_round(stamp, &mut secret, &mut existing?)?;
-                ("schedule removed".to_owned(), None)
+            (RotationChange::Remove, Some(mut rotation)) => {
+                self.cancel_round(stamp, &mut secret, &mut rotation)?;
+                secret.set_rotation(None);
+                "schedule removed".to_owned()
             }
-            RotationChange::Cancel => {
-                let mut rotation = existing?;
+            (RotationChange::Cancel, Some(mut rotation)) => {
                 if rotation.step == RoundStep::Idle {
                     return Err(invalid(format!("secret '{name}' has no rotation in progress")));
                 }
                 self.cancel_round(stamp, &mut secret, &mut rotation)?;
                 rotation.end_round(stamp.at);
-                ("canceled".to_owned(), Some(rotation))
+                secret.set_rotation(Some(rotation));
+                "canceled".to_owned()
             }
         };
 
         stamp.audit_kind = Some(ClusterAction::Rotation);
         stamp.audit(format!("rotation {detail}"));
-        secret.set_rotation(rotation);
         self.store_objects(stamp, Class::Secret, vec![secret]);
         Ok(())
     }
 
+    /// Returns a secret's rotation with a new schedule, whose author is the caller.
     fn with_schedule(
         &self,
         stamp: &Stamp,
         secret: &Secret,
         schedule: Schedule,
     ) -> Result<Rotation, Refusal> {
-        let refuse =
-            |reason| invalid(format!("cannot schedule secret '{}': {reason}", secret.name));
-        let schedule = schedule.checked().map_err(|error| refuse(error.to_string()))?;
-
-        // The job may be created later, since it cannot be granted a secret that does not exist
-        // yet.
-        let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
-        if let Some(reason) =
-            self.value_problem(secret, &schedule, stamp.at).or_else(|| job_problem(job?, secret))
-        {
-            return Err(refuse(reason));
-        }
-
+        let schedule = self.check_schedule(stamp, secret, schedule).map_err(|reason| {
+            invalid(format!("cannot schedule secret '{}': {reason}", secret.name))
+        })?;
         let author = stamp.author.clone();
         let set_by = stamp.caller.iter().flat_map(|caller| caller.names()).cloned().collect();
-        if let Some(author) = &author {
-            self.check_schedule_count(author, secret).map_err(refuse)?;
-        }
 
         let Some(existing) = secret.rotation() else {
-            let mut granted = self.services_granted(secret.id);
-            if schedule.job.is_none() && granted.any(|job| job_problem(job, secret).is_none()) {
-                let reason = "a job is granted its standby version, and without that job the server would never learn a new password. Pass --rotate-job, and --rotate-users if it alternates users";
-                return Err(refuse(reason.to_owned()));
-            }
             return Ok(Rotation {
                 next_at: add_secs(stamp.at, schedule.every_secs),
                 schedule,
@@ -120,6 +105,7 @@ impl State {
 
         let mut rotation =
             Rotation { schedule, author, set_by, ..resume_schedule(existing.clone()) };
+        // A different job, or one for different users, cannot disable the earlier versions.
         if rotation.schedule.users != existing.schedule.users
             || rotation.schedule.job != existing.schedule.job
         {
@@ -133,15 +119,38 @@ impl State {
         Ok(rotation)
     }
 
-    fn check_schedule_count(&self, author: &Approver, secret: &Secret) -> Result<(), String> {
+    /// Returns the schedule if the caller can set it for this secret, or else the reason.
+    fn check_schedule(
+        &self,
+        stamp: &Stamp,
+        secret: &Secret,
+        schedule: Schedule,
+    ) -> Result<Schedule, String> {
+        let schedule = schedule.checked().map_err(|error| error.to_string())?;
+        // The job may be created later, since it cannot be granted a secret that does not exist
+        // yet.
+        let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
+        let problem = self.value_problem(secret, &schedule, stamp.at);
+        if let Some(reason) = problem.or_else(|| job_problem(job?, secret)) {
+            return Err(reason);
+        }
+
         let others = self.scheduled_secrets().filter(|other| other.id != secret.id);
         let authors = others.filter_map(|other| other.rotation()?.author.as_ref());
-        if authors.filter(|other| other.name == author.name).count() >= SCHEDULES_PER_AUTHOR_MAX {
+        if let Some(author) = &stamp.author
+            && authors.filter(|other| other.name == author.name).count() >= SCHEDULES_PER_AUTHOR_MAX
+        {
             return Err(format!(
                 "{author} already has {SCHEDULES_PER_AUTHOR_MAX} schedules. Remove one with --rotate-off"
             ));
         }
-        Ok(())
+
+        let is_new_without_job = secret.rotation().is_none() && schedule.job.is_none();
+        let mut granted = self.services_granted(secret.id);
+        if is_new_without_job && granted.any(|job| job_problem(job, secret).is_none()) {
+            return Err("a job is granted its standby version, and without that job the server would never learn a new password. Pass --rotate-job, and --rotate-users if it alternates users".to_owned());
+        }
+        Ok(schedule)
     }
 
     /// Withdraws a round's version. An untested one is destroyed, so that no one can activate it.
