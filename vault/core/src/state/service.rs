@@ -127,13 +127,12 @@ impl State {
         self.require_frozen_grants(id, &previous_spec)?;
 
         let previous = Some(Arc::new(service.spec.clone()));
-        let changed_by = stamp.author.clone();
         let spec = ServiceSpec::clone(&previous_spec);
         let message = "manually requested rollback".to_owned();
         let changed = self.with_new_spec(stamp, service, spec, Cause::Rollback, message)?;
 
         let meta = stamp.updated(changed.meta);
-        let service = Service { meta, previous, changed_by, ..changed };
+        let service = Service { meta, previous, changed_by: stamp.author.clone(), ..changed };
         self.put_service(stamp, EventAction::Update, service);
         Ok(Outcome::Done)
     }

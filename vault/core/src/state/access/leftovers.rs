@@ -53,6 +53,7 @@ impl State {
         let is_match = |author: &Author| author.names().any(|other| other == name);
         let by_or_through = format!("by {name}, or by someone with access from {name}");
         let mut leftovers = Vec::new();
+
         for service in self.services.iter().filter(|service| service.authors.contains(name)) {
             let kind = service.spec.kind();
             let name = &service.spec.name;
@@ -65,6 +66,7 @@ impl State {
                 is_frozen: self.is_frozen(service.id),
             });
         }
+
         for secret in self.scheduled_secrets() {
             let authors = secret.rotation().map(|rotation| {
                 rotation.author.iter().map(|author| &author.name).chain(&rotation.set_by)
@@ -80,17 +82,20 @@ impl State {
                 });
             }
         }
+
         for (identity, delegation, author) in self.policy.authors() {
             if is_match(author) && self.policy.delegation_expiry(identity, delegation) > Some(now) {
                 leftovers.push(describe_delegation(identity, delegation, author));
             }
         }
+
         for token in self.tokens.iter() {
             if token.author.as_ref().is_some_and(is_match) && token.ended_at(now).is_none() {
-                leftovers
-                    .push(Leftover::of_join_token(token.id, format!("created {by_or_through}")));
+                let description = format!("created {by_or_through}");
+                leftovers.push(Leftover::of_join_token(token.id, description));
             }
         }
+
         for key in self.acme.keys_after(None).filter(|key| key.origin.authors.contains(name)) {
             leftovers.push(Leftover {
                 creation: Creation::AcmeKey(key.id),

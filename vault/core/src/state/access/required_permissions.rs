@@ -171,6 +171,7 @@ impl State {
             .filter_map(|object| self.need_on_value(Verb::Write, class, object.id))
             .chain(objects.iter().filter_map(|object| self.need_for_api_secret(object.id)))
             .collect();
+
         let templates: BTreeSet<_> =
             objects.iter().filter(|object| object.is_template).map(|object| object.id).collect();
         for service in self.services.iter().take_while(|_| !templates.is_empty()) {

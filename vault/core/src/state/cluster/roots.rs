@@ -34,6 +34,7 @@ impl From<AbortError> for RootRefusal {
 }
 
 impl State {
+    /// Applies one step of a root CA rotation, or changes who signs the cluster's certificates.
     pub(in crate::state) fn root_step(
         &mut self,
         stamp: &mut Stamp,
@@ -45,6 +46,7 @@ impl State {
         // Keep the cluster's version index when the rotation advances automatically, so that an
         // operator's concurrent update does not fail.
         let keeps_version = matches!(step, RotationStep::Enter(..));
+
         match step {
             RotationStep::Begin(begin_args) => self.begin_root_rotation(stamp, *begin_args)?,
             RotationStep::Enter(id, phase) => {
@@ -72,6 +74,7 @@ impl State {
                 cluster.roots.external = external;
             }
         }
+
         let cluster = self.cluster_mut()?;
         if !keeps_version {
             cluster.meta = stamp.updated(cluster.meta);

@@ -92,6 +92,7 @@ impl State {
                 let Ok(case) = self.unclosed_case(number).cloned() else {
                     return Ok(Outcome::Done);
                 };
+                // Skip the items that have changed since the manager computed these.
                 let index_of = |key: &str| case.items.get(key).map_or(0, |stored| stored.index);
                 for item in items.into_iter().filter(|item| index_of(&item.key) == item.index) {
                     self.put_item(number, item);
@@ -124,9 +125,7 @@ impl State {
                 }
             }
             CaseAction::Remove(number) => {
-                let case =
-                    self.exposure.cases.get(&number).cloned().ok_or_else(|| no_case(number))?;
-                self.exposure.cases.remove(&number);
+                let case = self.exposure.cases.remove(&number).ok_or_else(|| no_case(number))?;
                 if case.closed_at.is_none() {
                     self.thaw(&case);
                 }
@@ -234,10 +233,8 @@ impl State {
         }
         // The record has the IDs of the secrets, whose names not every reader may see.
         let names: Vec<_> = settled.iter().map(|item| item.key.to_string()).collect();
-        stamp.audit_decision(
-            &format!("case {number}: {state} {}", truncated_list(&names, 2)),
-            &note,
-        );
+        let decision = format!("case {number}: {state} {}", truncated_list(&names, 2));
+        stamp.audit_decision(&decision, &note);
         for item in settled {
             self.put_item(number, item);
         }
@@ -368,11 +365,8 @@ impl State {
     }
 
     fn unclosed_case(&self, number: u64) -> Result<&Case, Refusal> {
-        self.exposure
-            .cases
-            .get(&number)
-            .filter(|case| case.closed_at.is_none())
-            .ok_or_else(|| no_case(number))
+        let case = self.exposure.cases.get(&number);
+        case.filter(|case| case.closed_at.is_none()).ok_or_else(|| no_case(number))
     }
 
     fn open_item(&self, number: u64, key: &str) -> Result<(&Case, &Item), Refusal> {
@@ -415,14 +409,12 @@ impl State {
         let Some(current) = secret.current_version() else { return };
         let reopened = self.case_items(secret.id).filter(|(case, item)| {
             let mut parts = current.form.fingerprints().iter();
+            let newest = self.exposure.case_of(&case.subject);
             case.closed_at.is_some()
                 && item.state != ItemState::Accepted
                 && (item.versions.contains(&current.number)
                     || parts.any(|part| item.returns_with(*part)))
-                && self
-                    .exposure
-                    .case_of(&case.subject)
-                    .is_some_and(|newest| newest.number == case.number)
+                && newest.is_some_and(|newest| newest.number == case.number)
                 && !self.has_access(&case.subject, self.clock)
         });
         for case in reopened.map(|(case, _)| case.clone()).collect::<Vec<_>>() {

@@ -126,11 +126,8 @@ impl State {
     }
 
     fn case_leftovers(&self, case: &Case) -> Vec<Leftover> {
-        self.leftovers_of(
-            &case.subject,
-            &self.reach_without_grants(&case.subject, case.since),
-            self.clock,
-        )
+        let reach = self.reach_without_grants(&case.subject, case.since);
+        self.leftovers_of(&case.subject, &reach, self.clock)
     }
 
     /// Ends a subject's access, if it still has any.
@@ -235,11 +232,8 @@ impl State {
                     delegation
                 && let Some(author) = self.policy.author_of(name, delegation)
             {
-                next.put_author(
-                    name.clone(),
-                    delegation.clone(),
-                    Author { is_frozen, ..author.clone() },
-                );
+                let author = Author { is_frozen, ..author.clone() };
+                next.put_author(name.clone(), delegation.clone(), author);
                 next.set_index(self.index);
             }
         }

@@ -23,10 +23,8 @@ impl State {
 
     /// Returns whether a node has had a token. Without a record, it may have had a default one.
     fn has_joined_with(&self, node: NodeId, token: Option<TokenId>) -> bool {
-        self.exposure
-            .join_tokens
-            .get(&node)
-            .map_or_else(|| token.is_none(), |used| used.contains(&token))
+        let Some(used) = self.exposure.join_tokens.get(&node) else { return token.is_none() };
+        used.contains(&token)
     }
 
     /// Returns the join tokens other than the default ones that a node has had, and that still

@@ -204,12 +204,8 @@ impl Reach {
         let routes: Vec<_> = routes.iter().map(Route::finished).collect();
         for ((_, target), period) in links {
             let Target::Secret(id, version) = target else { continue };
-            let overlapping = routes.iter().filter_map(|route| {
-                Some((
-                    version.clone(),
-                    Route { span: route.span.overlap(period)?, ..route.clone() },
-                ))
-            });
+            let overlapping =
+                routes.iter().filter_map(|route| Some((version.clone(), route.during(period)?)));
             self.grants.entry(*id).or_default().extend(overlapping);
         }
     }
@@ -321,9 +317,7 @@ impl Reach {
     /// Returns the last route by which the subject could have written a config during a period.
     pub(super) fn could_write(&self, config: &str, period: Span) -> Option<Route> {
         let permissions = self.config_permissions.iter().filter(|(names, _)| names.covers(config));
-        let routes = permissions.filter_map(|(_, route)| {
-            Some(Route { span: route.span.overlap(period)?, ..route.clone() })
-        });
+        let routes = permissions.filter_map(|(_, route)| route.during(period));
         routes.max_by_key(|route| route.span.until)
     }
 
@@ -399,6 +393,11 @@ impl Route {
         reason.text += step;
         reason.mentions.extend(mention.map(|(kind, name)| (kind, name.to_owned())));
         Self { span, reason: Arc::new(reason) }
+    }
+
+    /// Returns the part of the route that lies within a period.
+    fn during(&self, period: Span) -> Option<Self> {
+        Some(Self { span: self.span.overlap(period)?, ..self.clone() })
     }
 
     pub(super) fn unsure(mut self) -> Self {

@@ -247,7 +247,7 @@ impl State {
     /// Returns the entry for a stored item that was not found again. Destroying a version does not
     /// revoke it, so secrets stay open.
     fn vanished(&self, item: &Item, now: Timestamp) -> Entry {
-        let mut item = item.clone();
+        let item = item.clone();
         let acceptance = self.exposure.gap.as_ref().and_then(|gap| gap.acceptance.clone());
         let (state, closed) = match item.kind {
             _ if item.state.is_closed() => return Entry::new(item, ""),
@@ -263,9 +263,7 @@ impl State {
             ),
             ItemKind::Secret | ItemKind::Duplicate => return Entry::new(item, ""),
         };
-        item.state = state;
-        item.closed = closed;
-        Entry::new(item, "")
+        Entry::new(Item { state, closed, ..item }, "")
     }
 
     /// Brings an entry's state, holders and remedy up to date. `case` is how a command refers to

@@ -7,11 +7,12 @@ use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use crate::secret::canary_timers::has_canary_services;
 use crate::secret::rotation::RoundStep;
-use crate::secret::{Class, Secret, VersionLabel, VersionRef};
+use crate::secret::{Class, Secret, VersionLabel};
+use crate::service::Grant;
 use crate::service::holder::{Cause, HolderState};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
-use crate::state::{Stamp, State, invalid};
+use crate::state::{Stamp, State, invalid, version_needed};
 use crate::time::Timestamp;
 use crate::words::quoted;
 
@@ -40,9 +41,7 @@ pub(in crate::state) fn require_untried(
     } else {
         return Ok(());
     };
-    let kind = class.into();
-    let name = object.name.clone();
-    Err(Refusal::VersionNeeded { kind, name, number, reason: reason.to_owned() })
+    Err(version_needed(class, object, number, reason))
 }
 
 impl State {
@@ -51,20 +50,15 @@ impl State {
         &self,
         objects: &[Secret],
     ) -> Result<(), Refusal> {
-        let canaries = || objects.iter().filter(|object| object.canary > 0);
-        let current = VersionRef::Label(VersionLabel::current());
-        let granted = canaries()
-            .find(|object| self.grants_of(object.id).any(|grant| grant.version == current));
-        let Some(object) =
-            granted.filter(|_| !canaries().any(|object| has_canary_services(self, object.id)))
-        else {
+        let mut canaries = objects.iter().filter(|object| object.canary > 0);
+        if canaries.clone().any(|object| has_canary_services(self, object.id)) {
             return Ok(());
-        };
-        let text = format!(
-            "no service can take part in a canary of '{}'. Continue without a canary, or grant its current version as a file to a service with --secret-update live",
-            object.name
-        );
-        Err(invalid(text))
+        }
+        let granted = canaries.find(|object| self.grants_of(object.id).any(Grant::follows_current));
+        let Some(Secret { name, .. }) = granted else { return Ok(()) };
+        Err(invalid(format!(
+            "no service can take part in a canary of '{name}'. Continue without a canary, or grant its current version as a file to a service with --secret-update live"
+        )))
     }
 
     /// Returns the outcome of an object's last canary.
@@ -119,53 +113,60 @@ impl State {
         stamp: &mut Stamp,
         decision: Decision,
     ) -> Outcome {
-        let Decision { class, targets, failure } = decision;
-        // The canary's own version was checked when it started, but activating it also moves
-        // `previous`, which a grant may follow.
-        let breaks_grants = |(id, version): &(ObjectId, u32)| {
-            let Some(before) = self.of_class(class).get(*id) else { return false };
-            let mut after = Secret::clone(before);
-            after.activate(*version);
-            self.protect_grants(class, before, &after).is_err()
-        };
-        let reason = "activating it would break a service that follows the 'previous' label";
-        let to_failure = || Failure { service: String::new(), reason: reason.to_owned() };
-        let mut failure = failure.or_else(|| targets.iter().any(breaks_grants).then(to_failure));
-        let case = targets
-            .iter()
-            .find_map(|(id, _)| self.case_exposing(*id, self.secrets().get(*id)?.current()));
-        if let Some((failure, case)) = failure.as_mut().zip(case) {
-            failure.reason = format!(
-                "{}; the version that stays current was exposed (case {case})",
-                failure.reason
-            );
-        }
+        let failure = self.canary_failure(&decision);
+        let Decision { class, targets, .. } = decision;
         let is_tested = targets.iter().any(|(id, version)| {
             self.any_value(*id).is_some_and(|object| self.is_opened(object, *version))
         });
-        let finish = |(id, version): (ObjectId, u32)| {
-            let object = self
-                .of_class(class)
-                .get(id)
-                .filter(|object| object.canary_version() == Some(version))?;
-            let mut object = Secret::clone(object);
-            let is_round = object
-                .rotation()
-                .is_some_and(|rotation| rotation.step == RoundStep::Canary { version });
-            let number = if failure.is_none() && (is_tested || is_round) {
-                version
-            } else {
-                object.current()
+
+        let mut changed = Vec::new();
+        for (id, version) in targets {
+            let mut object = match self.of_class(class).get(id) {
+                Some(object) if object.canary_version() == Some(version) => Secret::clone(object),
+                Some(_) | None => return Outcome::Done,
             };
+            // A schedule activates its version even if no program has opened it.
+            let step = object.rotation().map(|rotation| rotation.step);
+            let is_round = step == Some(RoundStep::Canary { version });
+            let activates = failure.is_none() && (is_tested || is_round);
+            let number = if activates { version } else { object.current() };
             self.make_current(&mut object, number);
-            Some(object)
-        };
-        if let Some(changed) = targets.into_iter().map(finish).collect() {
-            let healthy = if is_tested { CanaryResult::Passed } else { CanaryResult::Untested };
-            let result = failure.map_or(healthy, CanaryResult::Failed);
-            self.store_with_canary_result(stamp, class, changed, &result);
+            changed.push(object);
         }
+
+        let result = match failure {
+            Some(failure) => CanaryResult::Failed(failure),
+            None if is_tested => CanaryResult::Passed,
+            None => CanaryResult::Untested,
+        };
+        self.store_with_canary_result(stamp, class, changed, &result);
         Outcome::Done
+    }
+
+    /// Returns the failure to record for the leader's decision, if there is one.
+    fn canary_failure(&self, Decision { class, targets, failure }: &Decision) -> Option<Failure> {
+        // The canary's own version was checked when it started, but activating it also moves
+        // `previous`, which a grant may follow.
+        let breaks_grants = targets.iter().any(|(id, version)| {
+            let Some(before) = self.of_class(*class).get(*id) else { return false };
+            let mut after = Secret::clone(before);
+            after.activate(*version);
+            self.protect_grants(*class, before, &after).is_err()
+        });
+        let reason = "activating it would break a service that follows the 'previous' label";
+        let mut failure = match failure {
+            Some(failure) => failure.clone(),
+            None if breaks_grants => Failure { service: String::new(), reason: reason.to_owned() },
+            None => return None,
+        };
+
+        let mut secrets = targets.iter().filter_map(|(id, _)| self.secrets().get(*id));
+        if let Some(case) = secrets.find_map(|kept| self.case_exposing(kept.id, kept.current())) {
+            let reason = failure.reason;
+            failure.reason =
+                format!("{reason}; the version that stays current was exposed (case {case})");
+        }
+        Some(failure)
     }
 
     /// Records the outcome of a canary if the change from `before` to `after` ends one, and returns
@@ -181,9 +182,9 @@ impl State {
         let version =
             before.canary_version().filter(|version| after.canary_version() != Some(*version))?;
         let is_promoted = after.current() == version && *otherwise == CanaryResult::Aborted;
-        let result = if is_promoted { &CanaryResult::Passed } else { otherwise };
+        let result = if is_promoted { CanaryResult::Passed } else { otherwise.clone() };
         let started_at = before.canary_started_at(before.version(version)?);
-        let result = result.clone();
+
         let old = format!("v{version} running");
         let new = format!("v{version} {}", result.display_name());
         let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
@@ -215,46 +216,48 @@ impl State {
     ) -> Result<RolledBack, Refusal> {
         let id = object.id;
         let current = object.current();
-        let name = object.name.clone();
-        if let Some(from) =
-            object.canary_version().filter(|_| requested.is_none_or(|to| to == current))
+        if let Some(from) = object.canary_version()
+            && requested.is_none_or(|to| to == current)
         {
             return Ok(RolledBack { id, from, to: current, was_canary: true });
         }
-        let step = |to| Ok(RolledBack { id, from: current, to, was_canary: false });
+
         let targets = self.rollback_targets(object);
-        let quoted_name = quoted(&name);
-        if let Some(number) = requested {
-            if number == current || targets.contains(&number) {
-                return step(number);
+        let name = quoted(&object.name);
+        if let Some(to) = requested {
+            if to == current || targets.contains(&to) {
+                return Ok(RolledBack { id, from: current, to, was_canary: false });
             }
             let reason = format!(
-                "not a rollback target: it was rolled back, was never current, or is gone. See: coffer {class} versions {quoted_name}"
+                "not a rollback target: it was rolled back, was never current, or is gone. See: coffer {class} versions {name}"
             );
-            return Err(Refusal::VersionNeeded { kind: class.into(), name, number, reason });
+            return Err(version_needed(class, object, to, &reason));
         }
+
+        let Some(previous) = object.tags.get(&VersionLabel::previous()) else {
+            return Err(Refusal::NoPrevious { kind: class.into(), name: object.name.clone() });
+        };
         let target = targets.first().copied();
-        let situation =
-            match (self.reverted_canary(object), object.tags.get(&VersionLabel::previous())) {
-                (_, None) => return Err(Refusal::NoPrevious { kind: class.into(), name }),
-                (Some(CanaryOutcome { version, .. }), _) => format!(
-                    "active because the canary of version {version} was already rolled back"
-                ),
-                (None, Some(previous)) if target == Some(previous) && previous < current => {
-                    return step(previous);
-                }
-                (None, Some(_)) => "the result of a rollback".to_owned(),
-            };
+        let situation = match self.reverted_canary(object) {
+            Some(CanaryOutcome { version, .. }) => {
+                format!("active because the canary of version {version} was already rolled back")
+            }
+            None if target == Some(previous) && previous < current => {
+                return Ok(RolledBack { id, from: current, to: previous, was_canary: false });
+            }
+            None => "the result of a rollback".to_owned(),
+        };
+
         let reason = match target {
             Some(to) if to > current => format!(
-                "{situation}. To undo that, and restore the newer version {to}: coffer {class} rollback --to {to} {quoted_name}"
+                "{situation}. To undo that, and restore the newer version {to}: coffer {class} rollback --to {to} {name}"
             ),
             Some(to) => format!(
-                "{situation}. To go further back, to version {to}: coffer {class} rollback --to {to} {quoted_name}"
+                "{situation}. To go further back, to version {to}: coffer {class} rollback --to {to} {name}"
             ),
             None => format!("{situation}, and there is no earlier version to go back to"),
         };
-        Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, reason })
+        Err(version_needed(class, object, current, &reason))
     }
 
     /// Returns whether a program has opened this version, or has it and needs only delivery.

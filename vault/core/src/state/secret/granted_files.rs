@@ -38,13 +38,9 @@ impl State {
         }
         let Some((reason, services)) = broken.pop_first() else { return Ok(()) };
         let name = before.name.clone();
+        let reason = reason.to_string();
         let services = services.into_iter().collect();
-        Err(Refusal::BreaksGrants {
-            kind: class.into(),
-            name,
-            reason: reason.to_string(),
-            services,
-        })
+        Err(Refusal::BreaksGrants { kind: class.into(), name, reason, services })
     }
 
     /// Checks a service's current spec, and the older ones that its tasks still run.
@@ -58,10 +54,7 @@ impl State {
             let mut grants = spec.grants.iter().filter(|grant| grant.object == before.id);
             grants.find_map(|grant| breakage(grant, before, after))
         };
-        let is_running = |index: u64| {
-            let mut tasks = self.tasks.of_service(service.id);
-            tasks.any(|task| task.spec_index == index && !task.status.state.has_ended())
-        };
+        let is_running = |index| self.tasks.live(service.id).any(|task| task.spec_index == index);
         let mut old_specs = service.earlier_specs.iter();
         check_spec(&service.spec.task).or_else(|| {
             old_specs.find_map(|(index, spec)| check_spec(spec).filter(|_| is_running(*index)))
@@ -84,11 +77,10 @@ pub(in crate::state) fn refuse_object_template(
     is_template: bool,
     form: &Form,
 ) -> Result<(), Refusal> {
-    if !is_template || !form.is_object() {
-        return Ok(());
+    if is_template && form.is_object() {
+        return Err(invalid("a template cannot have fields: store it as raw text"));
     }
-    let text = "a template cannot have fields: store it as raw text";
-    Err(invalid(text))
+    Ok(())
 }
 
 fn breakage<'a>(grant: &'a Grant, before: &Secret, after: &Secret) -> Option<Breakage<'a>> {
@@ -98,16 +90,14 @@ fn breakage<'a>(grant: &'a Grant, before: &Secret, after: &Secret) -> Option<Bre
         // Activating the pending version removes its label, and tasks keep what they have.
         return (old.is_some() && !follows(VersionLabel::pending())).then_some(Breakage::NoVersion);
     };
+
+    // A grant of `current` may also get the version that a canary is testing.
     let canary = after.pending().filter(|_| after.canary > 0 && follows(VersionLabel::current()));
     let needs_object = grant.field.is_some() || old.unwrap_or(new).form.is_object();
-    [new].into_iter().chain(canary).find_map(|Version { number, form, .. }| {
-        match (needs_object, form.is_object()) {
-            (true, false) => Some(Breakage::Raw(*number)),
-            (false, true) => Some(Breakage::Object(*number)),
-            _ => {
-                let missing = grant.field.as_ref().filter(|field| !form.has(after.id, field));
-                missing.map(|field| Breakage::NoField(*number, field))
-            }
-        }
+    [new].into_iter().chain(canary).find_map(|Version { number, form, .. }| match &grant.field {
+        _ if needs_object && !form.is_object() => Some(Breakage::Raw(*number)),
+        _ if !needs_object && form.is_object() => Some(Breakage::Object(*number)),
+        Some(field) if !form.has(after.id, field) => Some(Breakage::NoField(*number, field)),
+        Some(_) | None => None,
     })
 }

@@ -492,11 +492,9 @@ impl State {
     fn count_possible_holders(&self, object: &Secret, number: u32, service: ServiceId) -> u64 {
         let until = self.last_move(object, service, |moved| moved == number);
         let held = HeldVersion::new(object.id, number);
-        let tasks = self.tasks.of_service(service).filter(|task| {
-            let has_ended = task.status.state.has_ended();
+        let tasks = self.tasks.live(service).filter(|task| {
             let is_unreported = self.may_hold_unreported(task) && task.seen < until;
-            !has_ended
-                && (is_unreported || task.held.contains(&held) || task.opened.contains(&held))
+            is_unreported || task.held.contains(&held) || task.opened.contains(&held)
         });
         saturate::<u64>(tasks.count())
     }
@@ -509,12 +507,11 @@ impl State {
         number: u32,
     ) -> Result<(), Refusal> {
         let services = self.services_holding(object.id).into_iter();
-        let holders =
-            services.map(|service| (service, self.count_possible_holders(object, number, service)));
-        let mut holders: Vec<_> = holders
-            .filter(|(_, tasks)| *tasks > 0)
-            .map(|(service, tasks)| HolderName { service: self.holder_name(service), tasks })
-            .collect();
+        let counts = services.map(|service| HolderName {
+            service: self.holder_name(service),
+            tasks: self.count_possible_holders(object, number, service),
+        });
+        let mut holders: Vec<_> = counts.filter(|holder| holder.tasks > 0).collect();
         if holders.is_empty() {
             let version = HeldVersion::new(object.id, number);
             if !self.consumed_versions(object.id).any(|held| *held == version) {

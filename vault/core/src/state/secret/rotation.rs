@@ -26,6 +26,8 @@ use crate::words::quoted;
 const RETRY_SECS_MAX: u64 = 3_600;
 
 impl State {
+    /// Changes a schedule, or takes the step that is due. A step that fails is recorded in the
+    /// schedule and tried again later, so it does not refuse the command.
     pub(in crate::state) fn act_on_rotation(
         &mut self,
         stamp: &mut Stamp,
@@ -39,6 +41,7 @@ impl State {
         let Some((due, mut rotation)) = due.zip(secret.rotation().cloned()) else {
             return Ok(Outcome::Done);
         };
+
         let id = secret.id;
         let result = match (due, action) {
             (DueStep::Create, RotationAction::Create(version, has_other_user))
@@ -58,16 +61,20 @@ impl State {
                 self.create_pending(stamp, secret, &mut rotation, version)
             }
             (DueStep::Create, RotationAction::FailToCreate(_, reason)) => Err(invalid(reason)),
+            // The leader must generate a version first.
             (DueStep::Create, _) => return Ok(Outcome::Done),
             (due, _) => self.take_step(stamp, secret, &mut rotation, due),
         };
+
         let detail = result.unwrap_or_else(|refusal| {
+            // Anyone who may see the secret reads this, so hide the names of all services.
             let reason = Permissions::default().redact(refusal).to_string();
             self.fail(stamp, &mut rotation, Failure { service: String::new(), reason })
         });
         let author = rotation.author.as_ref().map(ToString::to_string);
         stamp.audit_kind = Some(ClusterAction::Rotation);
         stamp.audited = Some((author.unwrap_or_default(), format!("rotation {detail}")));
+
         // Keep the version index, so that a round's progress does not fail a conditional update.
         let mut secret = Secret::clone(self.secrets.get(id)?);
         self.notify_rotation_failure(&secret, &rotation);

@@ -126,10 +126,9 @@ impl State {
             let specs =
                 service.earlier_specs.values_mut().chain([&mut service.spec.task]).chain(previous);
             for spec in specs.filter(|spec| has_grant(spec)) {
-                let grants = Arc::make_mut(spec).grants.iter_mut();
-                grants
-                    .filter(|grant| grant.object == id)
-                    .for_each(|grant| grant.name = name.clone());
+                let grants =
+                    Arc::make_mut(spec).grants.iter_mut().filter(|grant| grant.object == id);
+                grants.for_each(|grant| grant.name = name.clone());
             }
             let id = service.id;
             self.track_service(id, |state| state.services.insert(id.object(), Arc::new(service)));

@@ -97,10 +97,8 @@ impl Tasks {
         {
             return;
         }
-        for key in HeldVersion::distinct(&task.in_use())
-            .map(|held| (held.object, held.version, task.service))
-        {
-            let count = self.held.entry(key).or_default();
+        for held in HeldVersion::distinct(&task.in_use()) {
+            let count = self.held.entry((held.object, held.version, task.service)).or_default();
             *count = count.saturating_add(1);
         }
         if let Some(before) = before {
@@ -110,9 +108,8 @@ impl Tasks {
 
     /// Decrements the holder count of each version that a removed or replaced task held.
     fn release_held(&mut self, task: &Task) {
-        for key in HeldVersion::distinct(&task.in_use())
-            .map(|held| (held.object, held.version, task.service))
-        {
+        for held in HeldVersion::distinct(&task.in_use()) {
+            let key = (held.object, held.version, task.service);
             match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
                 0 => self.held.remove(&key),
                 remaining => self.held.insert(key, remaining),

@@ -163,10 +163,10 @@ impl State {
         task: TaskId,
         opened: &[HeldVersion],
     ) -> Option<Vec<HeldVersion>> {
-        let task = self
-            .tasks
-            .get(task)
-            .filter(|task| task.node == node && !task.status.state.has_ended())?;
+        let task = self.tasks.get(task)?;
+        if task.node != node || task.status.state.has_ended() {
+            return None;
+        }
         let spec = self.task_spec(task)?;
         let mut opened = self.filter_held(opened, &openable(spec).collect());
         opened.truncate(openable(spec).count().saturating_mul(OPENED_PER_GRANT_MAX));
@@ -300,11 +300,8 @@ impl State {
             usage.holders.first().map(|holder| (node, format!("{} {}", holder.kind, holder.name)))
         };
         if let Some((node, holder)) = self.volume_uses(&volume).find_map(first_holder) {
-            return Err(VolumeInUse::By {
-                volume: volume.clone(),
-                holder,
-                node: self.node_name(node),
-            });
+            let node = self.node_name(node);
+            return Err(VolumeInUse::By { volume: volume.clone(), holder, node });
         }
         let blind_spot = self.nodes_running(service).into_iter().find_map(|node| {
             let reason =

@@ -308,17 +308,17 @@ impl State {
             .is_some_and(|old| {
                 is_expiring(old) && now_secs.saturating_sub(old.expiry_secs) < UNLOADED_WARN_SECS
             });
+
+        // Holders report a certificate by the first four bytes of its serial number.
         let is_opened_expiring = |start: u32| {
             let service = Some(certificate.service.id);
             let digits = format!("{start:08x}");
-            let record = self
-                .workload
-                .records
-                .with_prefix(&digits)
-                .find(|record| record.request.requester.service() == service);
+            let mut records = self.workload.records.with_prefix(&digits);
+            let record = records.find(|record| record.request.requester.service() == service);
             // A record is dropped some time after its certificate has expired.
             record.is_none_or(is_expiring)
         };
+
         let holders = self.certificate_holders(certificate, now_secs);
         holders.iter().filter(|holder| holder.is_listed()).any(|holder| {
             let has_opened = [HolderState::Stale, HolderState::Opened].contains(&holder.state);

@@ -375,17 +375,14 @@ impl State {
         let needed = self.certificate_grants(id);
         let exists = self.services.get(id.object()).is_some();
         let workload = self.workload_mut();
-        let certificates = workload
-            .shared
-            .range((id, ObjectId::MIN)..)
-            .take_while(|(shared_id, _)| shared_id.0 == id);
-        let unused = certificates
-            .filter(|(shared_id, _)| !needed.contains(&shared_id.1))
-            .map(|(shared_id, shared)| (*shared_id, shared.key, shared.serial));
-        for (shared_id, key, serial) in unused.collect::<Vec<_>>() {
-            workload.records.mark_replaced(serial);
-            workload.shared.remove(&shared_id);
-            workload.keys.remove(&key);
+        let all_shared = workload.shared.clone();
+        let certificates = all_shared.range((id, ObjectId::MIN)..);
+        for (&(_, grant), shared) in certificates.take_while(|((service, _), _)| *service == id) {
+            if !needed.contains(&grant) {
+                workload.records.mark_replaced(shared.serial);
+                workload.shared.remove(&(id, grant));
+                workload.keys.remove(&shared.key);
+            }
         }
         if !exists {
             workload.services.remove(&id);
