@@ -16,6 +16,14 @@ use crate::name::Folded;
 use crate::service::task::{Task, TaskState};
 use crate::service::{Network, Port, Service};
 
+/// Where the catalog lists a task, and how healthy it is.
+#[derive(PartialEq)]
+struct Endpoint {
+    node: CatalogNode,
+    port: u16,
+    status: Health,
+}
+
 impl State {
     /// Returns the index of the last entry that changed the catalog. It is never 0.
     pub fn catalog_index(&self) -> u64 {
@@ -51,8 +59,8 @@ impl State {
             return Vec::new();
         }
         let endpoints = self.tasks.of_service(service.id).filter_map(|task| self.endpoint(task));
-        let healthy = endpoints.filter(|(_, _, status)| *status != Health::Critical);
-        healthy.map(|(node, port, _)| SocketAddr::new(node.address, port)).collect()
+        let healthy = endpoints.filter(|endpoint| endpoint.status != Health::Critical);
+        healthy.map(|endpoint| SocketAddr::new(endpoint.node.address, endpoint.port)).collect()
     }
 
     /// Returns the instances of all services that the caller may see.
@@ -129,7 +137,7 @@ impl State {
     fn task_instances(&self, service: &Service) -> impl Iterator<Item = Instance> {
         let mut tags = None;
         self.tasks.of_service(service.id).filter_map(move |task| {
-            let (node, port, status) = self.endpoint(task)?;
+            let Endpoint { node, port, status } = self.endpoint(task)?;
             let name = service.spec.name.as_str();
             let id = format!("service:{}", task.id);
             let check =
@@ -147,8 +155,8 @@ impl State {
         })
     }
 
-    /// Returns a task's node, port and status, or `None` if it is not in the catalog.
-    fn endpoint(&self, task: &Task) -> Option<(CatalogNode, u16, Health)> {
+    /// Returns `None` for a task that is not in the catalog.
+    fn endpoint(&self, task: &Task) -> Option<Endpoint> {
         if task.status.state.has_ended() {
             return None;
         }
@@ -157,7 +165,7 @@ impl State {
         let is_running =
             task.status.state == TaskState::Running && task.desired == TaskState::Running;
         let status = Health::passing_if(is_running).max(node.status);
-        Some((node, port, status))
+        Some(Endpoint { node, port, status })
     }
 
     /// Stores a task, and raises the catalog's index if its instance changed.

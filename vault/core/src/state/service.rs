@@ -26,6 +26,7 @@ use crate::service::{
 use crate::state::command::{ObjectKind, Outcome, Refusal, UpdateService, UpdateTransition};
 use crate::state::event::{EventAction, diff_service};
 use crate::time::Timestamp;
+use expansion::Expansion;
 
 impl State {
     pub(super) fn create_service(
@@ -44,7 +45,8 @@ impl State {
         }
         self.require_certifiable(&service.spec)?;
         self.refuse_dedicated(&service.spec, None)?;
-        let (spec, is_incomplete) = self.resolve_folders(stamp, None, service.spec)?;
+        let Expansion { spec, is_incomplete, .. } =
+            self.resolve_folders(stamp, None, service.spec)?;
         let spec = self.resolve_grants(spec)?;
         self.deregister_name(stamp, spec.name.as_str());
         self.put_service(stamp, EventAction::Create, Service { spec, is_incomplete, ..service });
@@ -173,7 +175,8 @@ impl State {
         if spec.task.certificates != service.spec.task.certificates {
             self.require_certifiable(&spec)?;
         }
-        let (spec, is_incomplete) = self.resolve_folders(stamp, Some(&service), spec)?;
+        let Expansion { spec, is_incomplete, .. } =
+            self.resolve_folders(stamp, Some(&service), spec)?;
         let spec = self.resolve_grants(spec)?;
         let service = Service { is_incomplete, ..service };
         Ok(self.with_resolved_spec(stamp, service, spec, cause, message))

@@ -282,8 +282,8 @@ impl State {
 
         // A later round of the schedule must wait for its holders again.
         item.is_forced &= self.is_rotating(item);
-        let (state, holders) = self.assess(id, item);
-        entry.holders = holders;
+        entry.holders = self.exposed_holders(id, item);
+        let state = self.assess(id, item, &entry.holders);
 
         // A closed item reopens if its value is current again, unless a person has accepted that.
         let reopens = state == ItemState::Exposed && item.state != ItemState::Accepted;

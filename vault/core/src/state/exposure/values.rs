@@ -205,12 +205,14 @@ impl State {
         })
     }
 
-    /// Returns the state of a secret's item, apart from people's decisions, and who holds one of
-    /// its versions in which service or volume.
-    pub(super) fn assess(&self, id: ObjectId, item: &Item) -> (ItemState, Vec<(String, Holder)>) {
+    /// Returns the state of a secret's item, apart from people's decisions.
+    pub(super) fn assess(
+        &self,
+        id: ObjectId,
+        item: &Item,
+        holders: &[(String, Holder)],
+    ) -> ItemState {
         let secret = self.secrets().get(id);
-        let holders = self.exposed_holders(id, item);
-
         let is_held = holders.iter().any(|(_, holder)| !holder.needed.is_empty());
         let is_disabled = secret.and_then(|secret| secret.rotation()).is_some_and(|rotation| {
             item.versions.iter().all(|number| rotation.has_disabled(*number))
@@ -226,7 +228,7 @@ impl State {
                 .any(|version| item.versions.binary_search(&version.number).is_ok())
         });
 
-        let state = if self.is_current(item) {
+        if self.is_current(item) {
             ItemState::Exposed
         } else if is_disabled {
             ItemState::Disabled
@@ -234,12 +236,11 @@ impl State {
             ItemState::Held
         } else {
             ItemState::Replaced
-        };
-        (state, holders)
+        }
     }
 
     /// Returns the holders of an item's versions, each after the name of its service or volume.
-    fn exposed_holders(&self, id: ObjectId, item: &Item) -> Vec<(String, Holder)> {
+    pub(super) fn exposed_holders(&self, id: ObjectId, item: &Item) -> Vec<(String, Holder)> {
         // Most secrets have no holders, and listing holders is expensive.
         if self.held_counts(id).next().is_none() && self.consumed_versions(id).next().is_none() {
             return Vec::new();

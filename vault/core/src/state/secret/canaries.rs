@@ -123,8 +123,10 @@ impl State {
         for (id, version) in targets {
             let mut object = match self.of_class(class).get(id) {
                 Some(object) if object.canary_version() == Some(version) => Secret::clone(object),
+                // Nothing has been stored yet, so the whole decision is dropped.
                 Some(_) | None => return Outcome::Done,
             };
+
             // A schedule activates its version even if no program has opened it.
             let step = object.rotation().map(|rotation| rotation.step);
             let is_round = step == Some(RoundStep::Canary { version });

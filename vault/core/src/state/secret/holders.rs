@@ -269,10 +269,12 @@ impl State {
     ) -> BTreeMap<String, HolderGroup> {
         // Assess the tasks first, because a container depends on the copy of its volume on its
         // node.
-        let mut groups = BTreeMap::new();
+        let mut groups = BTreeMap::<_, HolderGroup>::new();
         let mut by_copy = BTreeMap::new();
         for id in services {
-            groups.extend(self.task_holders(id, object, &mut by_copy));
+            if let Some(group) = self.task_holders(id, object, &mut by_copy) {
+                groups.insert(self.holder_name(id), group);
+            }
         }
 
         // `are_restarts_paused` reads the reports of all nodes, so its results are cached.
@@ -307,14 +309,14 @@ impl State {
         groups
     }
 
-    /// Returns the name and the tasks of a service or volume, or `None` if it has nothing to do
-    /// with the object. Also records each task in `by_copy`.
+    /// Returns the tasks of a service or the copies of a volume, or `None` if it has nothing to do
+    /// with the object. Also records each of them in `by_copy`.
     fn task_holders(
         &self,
         id: ServiceId,
         object: &Secret,
         by_copy: &mut Copies,
-    ) -> Option<(String, HolderGroup)> {
+    ) -> Option<HolderGroup> {
         let mut orders = CanaryOrders::default();
         let service = self.services.get(id.object()).map(AsRef::as_ref);
         let name = self.holder_name(id);
@@ -360,7 +362,7 @@ impl State {
         }
 
         let is_relevant = !grants.is_empty() || !holders.is_empty();
-        is_relevant.then_some((name, HolderGroup { holders, missing }))
+        is_relevant.then_some(HolderGroup { holders, missing })
     }
 
     /// Returns the holders of a task's certificate: the task, or a volume and its holders.

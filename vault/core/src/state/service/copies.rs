@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::expansion::Expansion;
 use crate::access::{Kind, Permissions, Verb};
 use crate::id::{NodeId, ServiceId};
 use crate::service::assignment::VolumeAssignment;
@@ -155,7 +156,8 @@ impl State {
         volume: Service,
         spec: ServiceSpec,
     ) -> Result<Outcome, Refusal> {
-        let (spec, is_incomplete) = self.resolve_folders(stamp, Some(&volume), spec)?;
+        let Expansion { spec, is_incomplete, .. } =
+            self.resolve_folders(stamp, Some(&volume), spec)?;
         let spec = self.resolve_grants(spec)?;
         if spec.task.certificates != volume.spec.task.certificates {
             self.require_certifiable(&spec)?;

@@ -283,17 +283,17 @@ impl State {
         })
     }
 
-    /// Gives a requested spec the grants of its folders. Also returns whether it is incomplete.
+    /// Gives a requested spec the grants of its folders.
     pub(super) fn resolve_folders(
         &self,
         stamp: &Stamp,
         existing: Option<&Service>,
         spec: ServiceSpec,
-    ) -> Result<(ServiceSpec, bool), Refusal> {
+    ) -> Result<Expansion, Refusal> {
         let task = &spec.task;
         let has_followed = task.grants.iter().any(Grant::is_followed);
         if task.environment == Environment::default() && !has_followed {
-            return Ok((spec, false));
+            return Ok(Expansion { spec, problems: Vec::new(), is_incomplete: false });
         }
 
         self.check_new_folders(existing, &spec)?;
@@ -305,7 +305,8 @@ impl State {
                 && **before == TaskSpec { forced: before.forced, ..TaskSpec::clone(task) }
         });
         if is_kept {
-            return Ok((spec, existing.is_some_and(|service| service.is_incomplete)));
+            let is_incomplete = existing.is_some_and(|service| service.is_incomplete);
+            return Ok(Expansion { spec, problems: Vec::new(), is_incomplete });
         }
 
         // New secrets need the approval of this caller, or that of an earlier one who still has the
@@ -325,7 +326,7 @@ impl State {
         }
 
         let spec = expansion.spec.checked().map_err(|error| invalid(error.to_string()))?;
-        Ok((spec, expansion.is_incomplete))
+        Ok(Expansion { spec, ..expansion })
     }
 
     /// Rejects a folder that a spec adds if it is empty, or is followed too often already.
