@@ -131,7 +131,11 @@ pub const WARNINGS: &[Warning] = &[
     urgent("this manager cannot serve reads", &[], SLOW),
     urgent("manager {name} is unreachable", &["CofferManagerSilent"], LOSSES),
     urgent("the certificate of manager {name} has expired", &["CofferCertificateEnds"], ALONE),
-    other("the certificate of manager {name} expires in {}", &["CofferCertificateEnds"], PAIR),
+    other(
+        "the certificate of manager {name} expires in {time_left}",
+        &["CofferCertificateEnds"],
+        PAIR,
+    ),
     urgent("there are two clusters with this ID", &["CofferLeftBehind"], FORCED),
     urgent("the other managers continued without this one", &["CofferLeftBehind"], FORCED),
     urgent(
@@ -172,7 +176,7 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("values are being re-encrypted under a new data key", &[], BUDGET),
     other(
-        "secrets, configs and services use {}% of the memory budget",
+        "secrets, configs and services use {percent}% of the memory budget",
         &["CofferMemoryNearlyFull"],
         BUDGET,
     ),

@@ -18,7 +18,9 @@ fn every_warning_has_a_row_with_a_test() {
         "rows without a warning in health.rs",
         stale_rows.map(|row| row.text.to_owned()).collect(),
     );
-    let warnings: Vec<_> = source.split("push(warning(").skip(1).collect();
+    // Each part runs from one call of a constructor to the next.
+    let parts = source.split("Warning::urgent(").flat_map(|part| part.split("Warning::advisory("));
+    let warnings: Vec<_> = parts.skip(1).collect();
     assert!(warnings.len() > 15, "too few warnings were found");
     let unlisted =
         warnings.iter().filter(|warning| !WARNINGS.iter().any(|row| warning.contains(row.text)));

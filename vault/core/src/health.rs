@@ -31,6 +31,7 @@ use crate::node::election::ElectionTimeout;
 use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceProblems;
+use crate::secret::Class;
 use crate::secret::canary::Failure;
 use crate::state::{CertificateProblems, DeliveryProblems, ExpiryProblems};
 use crate::time::Timestamp;
@@ -200,12 +201,18 @@ pub struct ApiFacts {
 /// A certificate stored in a secret or config, such as a web server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredCertificate {
-    /// The object that contains it, such as `secret web-tls`.
-    pub object: String,
+    /// The class and the name of the object that contains it.
+    pub class: Class,
+    pub name: String,
     pub validity: Validity,
 }
 
 impl StoredCertificate {
+    /// Describes the object that contains it, as in `secret web-tls`.
+    fn object(&self) -> String {
+        format!("{} {}", self.class, self.name)
+    }
+
     /// Returns the time at which expiry warnings start.
     fn late_secs(&self) -> u64 {
         let Validity { not_before_secs, not_after_secs } = self.validity;
@@ -222,6 +229,18 @@ pub struct Warning {
     /// Whether the cluster counts as unhealthy, because something is broken or about to break.
     pub is_urgent: bool,
     pub topic: Topic,
+}
+
+impl Warning {
+    /// Creates a warning that makes the cluster unhealthy.
+    fn urgent(text: impl Into<String>, hint: impl Into<String>, topic: Topic) -> Self {
+        Self { is_urgent: true, ..Self::advisory(text, hint, topic) }
+    }
+
+    /// Creates a warning about a cluster that still counts as healthy.
+    fn advisory(text: impl Into<String>, hint: impl Into<String>, topic: Topic) -> Self {
+        Self { text: text.into(), hint: hint.into(), is_urgent: false, topic }
+    }
 }
 
 /// Returns all warnings, urgent ones first. If all managers can reach each other, they all return
@@ -242,6 +261,7 @@ pub fn warnings(facts: &HealthFacts) -> Vec<Warning> {
     warnings
 }
 
+/// Adds the warnings about the cluster as a whole, in the order in which they are shown.
 fn warn_about_cluster(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     raft::warn_about_managers(facts, warnings);
     raft::warn_about_election_timeouts(&facts.managers, warnings);
@@ -249,6 +269,7 @@ fn warn_about_cluster(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     raft::warn_about_unlock_key(facts, warnings);
     unlock::warn_about_missing_commands(facts, warnings);
 
+    warn_about_exposed_keys(facts, warnings);
     warn_about_certificates(facts, warnings);
     warn_about_clocks(facts, warnings);
     time::warn(&facts.time, warnings);
@@ -267,7 +288,6 @@ fn warn_about_cluster(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     exposure::warn(&facts.exposure, warnings);
     rotation::warn(&facts.rotations, warnings);
     certificates::warn(&facts.certificates, warnings);
-    certificates::warn_about_acme_keys(&facts.certificates, warnings);
     delivery::warn(&facts.delivery, warnings);
 
     capacity::warn(&facts.full_limits, warnings);
@@ -287,20 +307,11 @@ pub fn local_warnings(facts: &HealthFacts) -> Vec<Warning> {
     warnings
 }
 
-fn warning(
-    is_urgent: bool,
-    text: impl Into<String>,
-    hint: impl Into<String>,
-    topic: Topic,
-) -> Warning {
-    Warning { text: text.into(), hint: hint.into(), is_urgent, topic }
-}
-
+/// Warns about this manager's disk and memory.
 fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
     if facts.disk_hangs {
-        warnings.push(warning(
-            true,
+        warnings.push(Warning::urgent(
             format!("the disk of manager {name} is not responding"),
             format!("check the kernel log on {name}; cofferd exits automatically after 30 s"),
             Topic::for_manager("disk-stalled", name),
@@ -308,36 +319,27 @@ fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 
     if facts.disk_free < facts.disk_reserve {
-        warnings.push(warning(
-            true,
-            format!(
-                "the disk of manager {name} is nearly full: only {} MiB is free, so it rejects changes",
-                facts.disk_free >> 20
-            ),
+        let free_mib = facts.disk_free >> 20;
+        warnings.push(Warning::urgent(
+            format!("the disk of manager {name} is nearly full: only {free_mib} MiB is free, so it rejects changes"),
             "free up space on the state directory's file system; changes resume automatically",
             Topic::for_manager("disk-full", name),
         ));
     }
 
     let used = facts.memory_used;
-    if used >= facts.memory_budget {
-        warnings.push(warning(
-            true,
-            format!(
-                "secrets, configs and services fill the memory budget of {} bytes",
-                facts.memory_budget
-            ),
+    let budget = facts.memory_budget;
+    let nearly_full = budget.saturating_sub(budget / 8);
+    if used >= budget {
+        warnings.push(Warning::urgent(
+            format!("secrets, configs and services fill the memory budget of {budget} bytes"),
             "remove unused configs, services or secrets (with --purge; see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
             Topic::for_manager("memory-full", name),
         ));
-    } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
-        warnings.push(warning(
-            false,
-            format!(
-                "secrets, configs and services use {}% of the memory budget of {} bytes",
-                used.saturating_mul(100).checked_div(facts.memory_budget).unwrap_or(100),
-                facts.memory_budget
-            ),
+    } else if used > nearly_full {
+        let percent = used.saturating_mul(100).checked_div(budget).unwrap_or(100);
+        warnings.push(Warning::advisory(
+            format!("secrets, configs and services use {percent}% of the memory budget of {budget} bytes"),
             "purge deleted secrets (see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
             Topic::for_manager("memory-low", name),
         ));
@@ -346,8 +348,7 @@ fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
 
 fn warn_about_forged_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if let Some(node) = &facts.forged {
-        warnings.push(warning(
-            true,
+        warnings.push(Warning::urgent(
             format!("the root CA key has leaked: someone presented a certificate for node {node} that no manager issued"),
             "run coffer cluster ca --rotate --compromised, then investigate how the key leaked",
             Topic::for_manager("root-key-leaked", &facts.hostname),
@@ -355,10 +356,9 @@ fn warn_about_forged_certificates(facts: &HealthFacts, warnings: &mut Vec<Warnin
     }
 }
 
-fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_exposed_keys(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.is_root_key_exposed {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             "the disk of a former manager still holds the CA's key",
             "run coffer cluster ca --rotate to replace that key",
             Topic::for_cluster("root-key-exposed"),
@@ -366,51 +366,46 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 
     if facts.is_api_root_key_exposed {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             "anyone with a former manager's disk can impersonate a manager to users who log in",
             "run coffer access login-line --rotate, then send everyone the line it prints",
             Topic::for_cluster("api-key-exposed"),
         ));
     }
+}
 
+/// Warns about the managers' certificates and the root certificate. Only expiry itself is urgent.
+fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     for manager in &facts.managers {
         if facts.now_secs <= manager.certificate_late_secs() {
             continue;
         }
+
         let name = &manager.hostname;
         let left_secs = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
-        warnings.push(warning(
-            left_secs == 0,
+        let time_left = format_approximate_duration(left_secs);
+        let warning = Warning::advisory(
             match left_secs {
                 0 => format!("the certificate of manager {name} has expired"),
-                _ => format!(
-                    "the certificate of manager {name} expires in {}",
-                    format_approximate_duration(left_secs)
-                ),
+                _ => format!("the certificate of manager {name} expires in {time_left}"),
             },
             format!("check the cofferd log on {name}"),
             Topic::for_manager("certificate-expiry", name),
-        ));
+        );
+        warnings.push(Warning { is_urgent: left_secs == 0, ..warning });
     }
 
     let left_secs = facts.root_expiry_secs.saturating_sub(facts.now_secs);
-    if left_secs < ROOT_WARN_SECS {
-        let hint = if left_secs == 0 {
-            "check the date with coffer cluster time. If it is right, replace the root CA: coffer cluster ca --rotate --compromised"
-        } else {
-            "rotate the root CA: coffer cluster ca --rotate"
-        };
-        warnings.push(warning(
-            left_secs == 0,
-            match left_secs {
-                0 => "the root certificate has expired".to_owned(),
-                _ => format!(
-                    "the root certificate expires in {}",
-                    format_approximate_duration(left_secs)
-                ),
-            },
-            hint,
+    if left_secs == 0 {
+        warnings.push(Warning::urgent(
+            "the root certificate has expired",
+            "check the date with coffer cluster time. If it is right, replace the root CA: coffer cluster ca --rotate --compromised",
+            Topic::for_cluster("root-expiry"),
+        ));
+    } else if left_secs < ROOT_WARN_SECS {
+        warnings.push(Warning::advisory(
+            format!("the root certificate expires in {}", format_approximate_duration(left_secs)),
+            "rotate the root CA: coffer cluster ca --rotate",
             Topic::for_cluster("root-expiry"),
         ));
     }
@@ -432,8 +427,7 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
 
     let age_secs = now.secs().saturating_sub(facts.founded_secs);
     if facts.backups.schedule.is_none() && age_secs >= NO_BACKUPS_WARN_SECS {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
             SCHEDULE_BACKUPS,
             Topic::for_cluster("no-backups"),
@@ -443,20 +437,16 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.backups.is_paused
         && let Some(schedule) = &facts.backups.schedule
     {
-        warnings.push(warning(
-            false,
+        let interval = format_duration(schedule.every_secs);
+        warnings.push(Warning::advisory(
             "no backups are taken: their schedule came from a backup, and is paused",
-            format!(
-                "unless this is a drill, confirm it: coffer cluster update --backup-every {}",
-                format_duration(schedule.every_secs)
-            ),
+            format!("unless this is a drill, confirm it: coffer cluster update --backup-every {interval}"),
             Topic::for_cluster("backups-paused"),
         ));
     }
 
     if let Some(late_secs) = facts.backups.late_secs(now) {
-        warnings.push(warning(
-            true,
+        warnings.push(Warning::urgent(
             format!("the next backup is {} minutes late", late_secs.div_euclid(60)),
             "check the last failure in coffer status; in the meantime, run: coffer backup save",
             Topic::for_cluster("backup-late"),
@@ -468,8 +458,7 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         let host =
             manager.map_or_else(|| failed.node.to_string(), |manager| manager.hostname.clone());
         let reason = &failed.reason;
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("the last backup failed on {host} ({} in a row): {reason}", failed.consecutive),
             format!("check the backup directory on {host}; the backup is retried automatically"),
             Topic::for_cluster("backup-failed"),
@@ -480,12 +469,10 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
 /// Warns about lost or modified audit records. These warnings are not urgent, because the cluster
 /// still works and an operator has no way to clear them.
 fn warn_about_audit_losses(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
-    for finding in
-        facts.audit_findings.iter().filter(|finding| finding.is_recent(facts.time.now.secs()))
-    {
-        let name = &finding.hostname;
-        let log = finding.log.name();
-        let loss = finding.loss;
+    let now_secs = facts.time.now.secs();
+    for finding in facts.audit_findings.iter().filter(|finding| finding.is_recent(now_secs)) {
+        let Finding { hostname: name, log, loss, at, .. } = finding;
+        let log = log.name();
         let hint = match loss {
             Loss::Dropped(_) => {
                 "see why: coffer audit --call audit; if the log ran out of space, raise --audit-max-bytes"
@@ -495,14 +482,10 @@ fn warn_about_audit_losses(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             }
         };
 
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("the audit log '{log}' of manager {name} {loss}"),
             hint,
-            Topic::for_objects(
-                "audit-loss",
-                [format!("{log} on {name} at {}", finding.at.to_second())],
-            ),
+            Topic::for_objects("audit-loss", [format!("{log} on {name} at {}", at.to_second())]),
         ));
     }
 }
@@ -511,8 +494,7 @@ fn warn_about_audit_sinks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
     for SinkFacts { name: sink, problem, .. } in &facts.audit_sinks {
         let Some(problem) = problem else { continue };
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("the audit {sink} of manager {name} is incomplete: {problem}"),
             format!("check --audit-{sink} on {name}; it automatically catches up on any records that are still retained"),
             Topic::for_manager("audit-sink", &format!("{sink}/{name}")),
@@ -520,10 +502,10 @@ fn warn_about_audit_sinks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 }
 
+/// Warns about the listeners and TLS settings of the manager `name`.
 fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
     if let Some(problem) = &facts.listen_problem {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("manager {name} cannot use the API port's address: {problem}"),
             "the manager keeps trying; free the port, or choose another: coffer cluster update --api-addr IP:PORT",
             Topic::for_manager("api-address", name),
@@ -531,8 +513,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
     }
 
     if let Some(problem) = &facts.discovery_problem {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("manager {name} cannot serve Consul's API or DNS: {problem}"),
             "the manager keeps trying; free the port, or choose another with --consul-addr or --dns-addr",
             Topic::for_manager("consul-address", name),
@@ -540,8 +521,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
     }
 
     if let Some(problem) = &facts.pair_problem {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("manager {name} cannot load the API port's new certificate: {problem}"),
             "rotate or roll back the secrets until they hold a valid pair; for their names, run: coffer cluster api",
             Topic::for_manager("api-certificate", name),
@@ -549,8 +529,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
     }
 
     if let Some(problem) = &facts.tls_problem {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!(
                 "manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {problem}"
             ),
@@ -561,8 +540,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
 
     if !facts.without_purpose.is_empty() {
         let clients = truncated_list(&facts.without_purpose, CLIENTS_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("manager {name} accepts client certificates without an extended key usage: {clients}"),
             "reissue them with extendedKeyUsage=clientAuth (docs/compat/docker-api.md); until then, a server certificate from the same CA could also be used",
             Topic::for_manager("client-key-usage", name),
@@ -576,8 +554,7 @@ fn warn_about_engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         return;
     }
     let list = truncated_list(names, ENGINES_NAMED_MAX);
-    warnings.push(warning(
-        true,
+    warnings.push(Warning::urgent(
         format!("the Docker Engine is not responding on {list}: no containers can start there"),
         format!("check dockerd on {list}; containers will start there again once it responds"),
         Topic::for_objects("engines-down", names),
@@ -589,8 +566,7 @@ fn warn_about_engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
 fn warn_about_services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) {
     if let Some(first) = problems.crashing.first() {
         let list = truncated_list(&problems.crashing, SERVICES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("tasks of these services keep failing: {list}"),
             format!("see why: coffer service ps {first}, and coffer service logs {first}"),
             Topic::for_objects("services-failing", &problems.crashing),
@@ -598,8 +574,7 @@ fn warn_about_services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) 
     }
     if let Some(first) = problems.short.first() {
         let list = truncated_list(&problems.short, SERVICES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("these services have had too few running tasks for over a minute: {list}"),
             format!("see what they are waiting for: coffer service ps {first}"),
             Topic::for_objects("services-short", &problems.short),
@@ -612,8 +587,8 @@ fn warn_about_services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) 
 fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let expiring =
         facts.stored_certificates.iter().filter(|stored| facts.now_secs > stored.late_secs());
-    let expiring = expiring.map(|stored| (stored.validity.not_after_secs, stored.object.as_str()));
-    let mut expiring: Vec<(u64, &str)> = expiring.collect();
+    let expiring = expiring.map(|stored| (stored.validity.not_after_secs, stored.object()));
+    let mut expiring: Vec<_> = expiring.collect();
     expiring.sort_unstable();
     if expiring.is_empty() {
         return;
@@ -625,8 +600,7 @@ fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warnin
         .collect();
     let list = truncated_list(&dates, CERTIFICATES_SHOWN);
 
-    warnings.push(warning(
-        false,
+    warnings.push(Warning::advisory(
         format!("certificates in secrets or configs expire soon or have expired: {list}"),
         "renew them, then store the new ones: coffer secret rotate NAME FILE",
         Topic::for_objects("stored-certificates", expiring.iter().map(|(_, object)| object)),
@@ -635,13 +609,15 @@ fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warnin
 
 /// Formats a date, as in `2026-11-20`.
 fn format_day(secs: u64) -> String {
-    format!("{:.10}", Timestamp::from_nanos(secs.saturating_mul(1_000_000_000)).to_string())
+    format!("{:.10}", Timestamp::from_secs(secs).to_string())
 }
 
+/// Warns about each manager whose clock is far from the median of the measured clocks.
 fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
-    let offsets = facts.managers.iter().enumerate();
-    let offsets = offsets.filter_map(|(index, manager)| Some((index, manager.clock?)));
-    let offsets: BTreeMap<usize, ClockOffset> = offsets.collect();
+    // The key is a manager's index, because hostnames need not be unique.
+    let managers = facts.managers.iter().enumerate();
+    let offsets: BTreeMap<_, _> =
+        managers.filter_map(|(index, manager)| Some((index, manager.clock?))).collect();
 
     for (index, offset) in relative_to_median(&offsets) {
         let Some(manager) = facts.managers.get(index) else { continue };
@@ -657,8 +633,7 @@ fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         let first = name.min(&facts.hostname);
         let second = name.max(&facts.hostname);
 
-        warnings.push(warning(
-            offset.at_least_ns() >= CLOCK_BAD_NS,
+        let warning = Warning::advisory(
             if offsets.len() < 3 {
                 format!("the clocks of managers {first} and {second} are {skew} apart")
             } else {
@@ -666,7 +641,8 @@ fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             },
             "synchronize the clock with NTP; run coffer doctor on that machine to check it",
             Topic::for_cluster("clock-skew"),
-        ));
+        );
+        warnings.push(Warning { is_urgent: offset.at_least_ns() >= CLOCK_BAD_NS, ..warning });
     }
 }
 

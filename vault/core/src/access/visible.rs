@@ -143,14 +143,12 @@ impl Permissions {
 
     /// Removes objects that the caller may not see from the warnings of `coffer status`.
     pub fn filter_health_facts(&self, state: &State, facts: &mut HealthFacts) {
+        // The facts were gathered with root's permissions.
         if !self.is_root() {
             facts.exposure = state.exposure_facts(self, facts.time.now);
         }
 
-        facts.stored_certificates.retain(|certificate| {
-            let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
-            Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
-        });
+        facts.stored_certificates.retain(|stored| self.may(Verb::See, stored.class, &stored.name));
         for secrets in [&mut facts.expiry.expired, &mut facts.expiry.expiring] {
             secrets.retain(|secret| self.may(Verb::See, Kind::Secret, &secret.name));
         }
@@ -159,6 +157,7 @@ impl Permissions {
             // Round the memory usage up to a whole MiB, because an exact byte count would reveal
             // the length of each new value.
             let rounded = facts.memory_used.next_multiple_of(1 << 20);
+            // Rounding must not push the usage beyond the budget.
             facts.memory_used = rounded.min(facts.memory_used.max(facts.memory_budget));
         }
 
@@ -190,6 +189,7 @@ impl Permissions {
         problems.restored_keys.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
     }
 
+    /// Removes the problems of services, volumes and secrets that the caller may not see.
     fn filter_delivery_problems(&self, state: &State, delivery: &mut DeliveryProblems) {
         for holders in [
             &mut delivery.failing_holders,
@@ -199,7 +199,7 @@ impl Permissions {
             holders.retain(|holder| self.may(Verb::See, Kind::Service, &holder.volume));
         }
 
-        // These name secrets, as the volume's list of files does.
+        // These descriptions name secrets, so they need the same permissions as the volume's files.
         for holders in [&mut delivery.holders_without_values, &mut delivery.overridden_holders] {
             holders.retain(|holder| {
                 let volume = state.service_named(&holder.volume);

@@ -1,6 +1,6 @@
 //! Warnings about limits that teams can fill, each with the command that frees the space.
 
-use super::{SERVICES_SHOWN, Topic, Warning, truncated_list, warning};
+use super::{SERVICES_SHOWN, Topic, Warning, truncated_list};
 use crate::acme::limits::{ALL_TEAMS_BYTES_MAX, CREATOR_BYTES_MAX};
 use crate::catalog::registration::INSTANCES_MAX;
 use crate::kv::MOUNTS_MAX;
@@ -117,8 +117,7 @@ pub fn full_limits(state: &State) -> Vec<FullLimit> {
 
 pub(super) fn warn(limits: &[FullLimit], warnings: &mut Vec<Warning>) {
     for FullLimit { subject, percent, remedy } in limits {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("{subject} have reached {percent}% of their limit"),
             remedy,
             Topic::for_objects("limit-near", [subject]),
@@ -129,8 +128,7 @@ pub(super) fn warn(limits: &[FullLimit], warnings: &mut Vec<Warning>) {
 pub(super) fn warn_about_slowed_callers(callers: &[String], warnings: &mut Vec<Warning>) {
     if !callers.is_empty() {
         let list = truncated_list(callers, SERVICES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("changes by these callers are slowed down, because they are filling the audit log: {list}"),
             "check 'coffer audit --changes'; then run 'coffer access suspend NAME', or raise --audit-max-bytes on every manager",
             Topic::for_objects("audit-flood", callers),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Topic, Warning, truncated_list, warning};
+use super::{Topic, Warning, truncated_list};
 use crate::secret::Class;
 use crate::state::{DeliveryProblems, HolderProblem};
 use crate::words::quoted;
@@ -16,14 +16,17 @@ const NAMES_SHOWN: usize = 10;
 pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     warn_about_containers(problems, warnings);
     warn_about_variables(problems, warnings);
-    warn_about_holders(problems, warnings);
+    warn_about_new_versions(problems, warnings);
     warn_about_restore(problems, warnings);
     warn_about_volumes(problems, warnings);
+    warn_about_rotations(problems, warnings);
+}
 
+/// Warns about whatever keeps a new version from reaching all of its holders.
+fn warn_about_rotations(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if !problems.down_workers.is_empty() {
         let list = truncated_list(&problems.down_workers, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("these workers are down and cannot receive rotations: {list}"),
             "start cofferd on those nodes; if a node is gone for good, run: coffer node rm NODE",
             Topic::for_objects("workers-down", &problems.down_workers),
@@ -31,8 +34,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     }
 
     if let Some((class, first)) = problems.lagging.first() {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("old versions are still in use: {}", format_object_list(&problems.lagging)),
             format!("see what still uses them, and why: coffer {class} versions {}", quoted(first)),
             Topic::for_objects("old-versions", names(&problems.lagging)),
@@ -40,8 +42,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     }
 
     if let Some((class, first)) = problems.failed_canaries.first() {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("the last canary failed: {}", format_object_list(&problems.failed_canaries)),
             format!("see why: coffer {class} inspect --pretty {}; then rotate again, or destroy that version", quoted(first)),
             Topic::for_objects("canaries-failed", names(&problems.failed_canaries)),
@@ -50,8 +51,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
 
     if let Some(first) = problems.slow_to_stop.first() {
         let list = truncated_list(&problems.slow_to_stop, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!(
                 "these services have tasks that are still running after being told to stop: {list}"
             ),
@@ -64,8 +64,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
 
     if let Some(first) = problems.failed_restarts.first() {
         let list = truncated_list(&problems.failed_restarts, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("a failure has paused the restarts after a rotation for these volumes: {list}"),
             format!(
                 "they resume when it has recovered. If the new version is not the cause, or it needs a server that has not been restarted yet, go on without it: coffer volume update --skip-failing {first}"
@@ -75,25 +74,17 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     }
 }
 
+/// Warns about the containers and units that hold volumes, as their nodes report them.
 fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if let Some(HolderProblem { volume, stopped_name, .. }) = problems.failing_holders.first() {
         let holders = descriptions(&problems.failing_holders);
-        let way_out = stopped_name.as_ref().map(|name| {
-            format!(
-                ". To leave one stopped: coffer volume update --leave-stopped {} {volume}",
-                quoted(name)
-            )
+        let list = truncated_list(&holders, NAMES_SHOWN);
+        let alternative = stopped_name.as_ref().map(quoted).map_or_default(|name| {
+            format!(". To leave one stopped: coffer volume update --leave-stopped {name} {volume}")
         });
-        warnings.push(warning(
-            false,
-            format!(
-                "these containers or units are failing: {}",
-                truncated_list(&holders, NAMES_SHOWN)
-            ),
-            format!(
-                "see why: coffer volume ps {volume}; then repair them, or roll the secret back{}",
-                way_out.unwrap_or_default()
-            ),
+        warnings.push(Warning::advisory(
+            format!("these containers or units are failing: {list}"),
+            format!("see why: coffer volume ps {volume}; then repair them, or roll the secret back{alternative}"),
             Topic::for_objects("consumers-failing", &holders),
         ));
     }
@@ -101,8 +92,7 @@ fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning
     if !problems.unrestartable_holders.is_empty() {
         let holders = descriptions(&problems.unrestartable_holders);
         let list = truncated_list(&holders, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("these containers are not restarted, because they would lack a volume: {list}"),
             "create that volume again, place it on the node or turn its variables on; or recreate the container without it",
             Topic::for_objects("holders-unrestartable", &holders),
@@ -112,8 +102,7 @@ fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning
     if !problems.mistyped_holders.is_empty() {
         let holders = descriptions(&problems.mistyped_holders);
         let list = truncated_list(&holders, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!(
                 "these containers or units have a label or setting that Coffer ignores: {list}"
             ),
@@ -125,8 +114,7 @@ fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning
     if let Some((first, reason)) = problems.blind_nodes.first() {
         let nodes: Vec<_> = problems.blind_nodes.iter().map(|(node, _)| node.clone()).collect();
         let list = truncated_list(&nodes, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("Coffer cannot tell whether containers and units are running on: {list}"),
             format!(
                 "{first} reports: {reason}. If an engine is gone for good, turn Docker's volume driver off, or run: coffer volume setup-podman --remove"
@@ -136,12 +124,12 @@ fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning
     }
 }
 
+/// Warns about containers whose variables are missing from a volume, or are overridden by it.
 fn warn_about_variables(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if !problems.holders_without_values.is_empty() {
         let holders = descriptions(&problems.holders_without_values);
         let list = truncated_list(&holders, NAMES_SHOWN);
-        warnings.push(warning(
-            true,
+        warnings.push(Warning::urgent(
             format!("these containers could not start again, because a value is gone: {list}"),
             "bring it back with 'coffer secret undelete', or remove its line from the app's env file and run: docker compose up -d",
             Topic::for_objects("values-missing", &holders),
@@ -151,8 +139,7 @@ fn warn_about_variables(problems: &DeliveryProblems, warnings: &mut Vec<Warning>
     if !problems.overridden_holders.is_empty() {
         let holders = descriptions(&problems.overridden_holders);
         let list = truncated_list(&holders, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("a volume overrides variables that these containers set themselves: {list}"),
             "remove each from the container's settings or from the folder. To keep Compose's precedence, see: coffer import compose --help",
             Topic::for_objects("variables-overridden", &holders),
@@ -166,11 +153,11 @@ fn descriptions(holders: &[HolderProblem]) -> Vec<String> {
     Vec::from_iter(descriptions.collect::<BTreeSet<_>>())
 }
 
-fn warn_about_holders(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+/// Warns about new versions that tasks are failing with, or that nothing has tested.
+fn warn_about_new_versions(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if let Some((class, first)) = problems.failing_tasks.first() {
         let list = format_object_list(&problems.failing_tasks);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("tasks that use these rotated values are failing: {list}"),
             format!("see which: coffer {class} versions {}", quoted(first)),
             Topic::for_objects("holders-failing", names(&problems.failing_tasks)),
@@ -179,8 +166,7 @@ fn warn_about_holders(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 
     if let Some((class, first)) = problems.untested_canaries.first() {
         let list = format_object_list(&problems.untested_canaries);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!(
                 "the last canary tested nothing, and no program has opened its version: {list}"
             ),
@@ -210,6 +196,7 @@ pub fn notes(problems: &DeliveryProblems) -> Vec<(String, String)> {
     rounds.chain(stale).collect()
 }
 
+/// Warns about workers and files that do not match the backup that the cluster was restored from.
 fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if !problems.dormant_workers.is_empty() {
         let list = truncated_list(&problems.dormant_workers, NAMES_SHOWN);
@@ -218,8 +205,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         } else {
             "check that they all still belong to the cluster: coffer backup confirm"
         };
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("these workers have not returned since the restore: {list}"),
             hint,
             Topic::for_objects("workers-dormant", &problems.dormant_workers),
@@ -228,8 +214,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 
     if let Some(first) = problems.claimed_twice.first() {
         let list = truncated_list(&problems.claimed_twice, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("a second machine has the key of these restored nodes: {list}"),
             format!("unless a join was interrupted, treat their secrets as stolen; give the real machine a new token: coffer node reenroll {first}"),
             Topic::for_objects("nodes-claimed-twice", &problems.claimed_twice),
@@ -239,8 +224,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
     if !problems.newer_files.is_empty() {
         let files: Vec<_> = problems.newer_files.iter().map(|(_, file)| file.clone()).collect();
         let list = truncated_list(&files, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("these files are newer than the cluster's, and would not survive a reboot: {list}"),
             "write their secrets again, and create or place again any volume shown as NAME/*; or go back to the backup's versions: coffer backup accept",
             Topic::for_objects("files-newer", &files),
@@ -251,8 +235,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if let Some(first) = problems.unplaced_volumes.first() {
         let list = truncated_list(&problems.unplaced_volumes, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("these volumes are placed on no node: {list}"),
             format!("label or confirm a node so that it matches, or run: coffer volume update --node NODE {first}"),
             Topic::for_objects("volumes-unplaced", &problems.unplaced_volumes),
@@ -261,10 +244,10 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 
     if let Some(first) = problems.failed_volumes.first() {
         let list = truncated_list(&problems.failed_volumes, NAMES_SHOWN);
-        let error = problems.volume_errors.iter().find(|(volume, _)| volume == first);
-        let error = error.map_or_default(|(_, error)| format!(". {error}"));
-        warnings.push(warning(
-            false,
+        // The error is missing if the caller may not read the volume.
+        let reported = problems.volume_errors.iter().find(|(volume, _)| volume == first);
+        let error = reported.map_or_default(|(_, error)| format!(". {error}"));
+        warnings.push(Warning::advisory(
             format!("these volumes cannot be updated, and would not survive a reboot: {list}"),
             format!("see why: coffer volume inspect --pretty {first}; until then, the files stay as they were{error}"),
             Topic::for_objects("volumes-failed", &problems.failed_volumes),
@@ -273,8 +256,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 
     if let Some(first) = problems.retained_volumes.first() {
         let list = truncated_list(&problems.retained_volumes, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("nodes outside their placement still hold these volumes: {list}"),
             format!("remove the holders there (coffer volume ps {first}), or take the files away: coffer volume evict {first} NODE"),
             Topic::for_objects("volumes-retained", &problems.retained_volumes),
@@ -285,12 +267,9 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         [("volume", &problems.incomplete_volumes), ("service", &problems.incomplete_services)]
     {
         let Some(first) = names.first() else { continue };
-        warnings.push(warning(
-            false,
-            format!(
-                "these {kind}s do not get everything in their folders or fields: {}",
-                truncated_list(names, NAMES_SHOWN)
-            ),
+        let list = truncated_list(names, NAMES_SHOWN);
+        warnings.push(Warning::advisory(
+            format!("these {kind}s do not get everything in their folders or fields: {list}"),
             format!("see what is missing, and why: coffer {kind} inspect --pretty {first}"),
             Topic::for_objects(&format!("{kind}s-incomplete"), names),
         ));
@@ -298,8 +277,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 
     if let Some(first) = problems.unused_variables.first() {
         let list = truncated_list(&problems.unused_variables, NAMES_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("containers started without the variables of these volumes: {list}"),
             format!("see which, and what to add: coffer volume ps {first}"),
             Topic::for_objects("variables-missing", &problems.unused_variables),
@@ -313,8 +291,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 pub fn driver_warning(nodes: &[String]) -> Option<Warning> {
     let list = truncated_list(nodes, NAMES_SHOWN);
     (!nodes.is_empty()).then(|| {
-        warning(
-            false,
+        Warning::advisory(
             format!("containers cannot start, because the volume driver is off on: {list}"),
             "add COFFERD_VOLUMES=1 to /etc/default/coffer there, and run: systemctl restart coffer (with autolock, a manager then needs its unlock key)",
             Topic::for_objects("volume-driver-off", nodes),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{HealthFacts, ManagerFacts, Topic, Warning, warning};
+use super::{HealthFacts, ManagerFacts, Topic, Warning};
 use crate::node::membership::has_majority;
 
 /// A digest of a manager's state as of one log entry.
@@ -21,8 +21,7 @@ pub(super) fn warn_about_log_conflict(facts: &HealthFacts, warnings: &mut Vec<Wa
     let name = &facts.hostname;
     // A manager erases its data after a demotion only if two others confirm it.
     let must_rejoin = facts.managers.len() < 3 || facts.exclusion.is_some();
-    warnings.push(warning(
-        true,
+    warnings.push(Warning::urgent(
         format!("manager {name} has stopped serving: it has changes up to log index {index} that the leader lacks, probably because another manager's disk was restored from a copy"),
         format!(
             "{}. If there is no leader, start the other managers. Only if most managers have stopped like this one, keep one's data with coffer cluster init --force-new-cluster",
@@ -37,8 +36,7 @@ pub(super) fn warn_about_log_conflict(facts: &HealthFacts, warnings: &mut Vec<Wa
 pub(super) fn warn_about_other_histories(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     for manager in facts.managers.iter().filter(|manager| manager.has_other_history) {
         let name = &manager.hostname;
-        warnings.push(warning(
-            true,
+        warnings.push(Warning::urgent(
             format!("manager {name} has a different history than this one, probably because a disk was restored from a copy"),
             format!("send no requests to {name}, even if it reports no problem. To keep this manager's data, {}", rejoin_hint(name)),
             Topic::for_manager("other-history", name),
@@ -48,41 +46,58 @@ pub(super) fn warn_about_other_histories(facts: &HealthFacts, warnings: &mut Vec
 
 /// Warns if the managers' states differ at the log index for which most of them have a digest.
 pub(super) fn warn_about_state_mismatch(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    let Some(Comparison { index, groups }) = compare_states(&facts.managers) else { return };
+    if groups.len() == 1 {
+        return;
+    }
+
+    let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
+    let (majority, minorities): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| {
+        has_majority(group.iter().filter(|manager| manager.is_voter).count(), voters)
+    });
+    let mut names: Vec<_> =
+        minorities.iter().flatten().map(|manager| manager.hostname.as_str()).collect();
+    names.sort_unstable();
+
+    // Without a majority, nothing says whose data is right.
+    if majority.is_empty() {
+        warnings.push(Warning::urgent(
+            format!("managers {} have different data at log index {index}, and no majority agrees", names.join(", ")),
+            "run coffer backup save --stale -r RECIPIENT FILE on each, and compare their secrets. Then demote and promote each manager whose data is wrong",
+            Topic::for_cluster("states-differ"),
+        ));
+        return;
+    }
+
+    for name in names {
+        warnings.push(Warning::urgent(
+            format!(
+                "the data of manager {name} differs from the other managers' at log index {index}"
+            ),
+            repair_hint(name),
+            Topic::for_manager("state-differs", name),
+        ));
+    }
+}
+
+/// The managers that have a digest for one log index, grouped by that digest.
+struct Comparison<'a> {
+    index: u64,
+    groups: Vec<Vec<&'a ManagerFacts>>,
+}
+
+/// Compares the digests at the latest log index that the most managers have in common.
+fn compare_states(managers: &[ManagerFacts]) -> Option<Comparison<'_>> {
     let mut rounds = BTreeMap::<_, BTreeMap<&[u8], Vec<&ManagerFacts>>>::new();
-    for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
+    for manager in managers.iter().filter(|manager| !manager.has_conflict) {
         for StateDigest { index, version, digest } in &manager.digests {
             rounds.entry((*index, version)).or_default().entry(digest).or_default().push(manager);
         }
     }
 
-    let fullest = rounds.into_iter().max_by_key(|(_, groups)| groups.values().flatten().count());
-    let Some(((index, _), groups)) = fullest.filter(|(_, groups)| groups.len() > 1) else { return };
-
-    let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
-    let is_majority = |group: &Vec<&ManagerFacts>| {
-        has_majority(group.iter().filter(|manager| manager.is_voter).count(), voters)
-    };
-    let minority = groups.values().filter(|group| !is_majority(group)).flatten();
-    let mut names: Vec<_> = minority.map(|manager| manager.hostname.as_str()).collect();
-    names.sort_unstable();
-
-    if groups.values().any(is_majority) {
-        warnings.extend(names.into_iter().map(|name| {
-            warning(
-                true,
-                format!("the data of manager {name} differs from the other managers' at log index {index}"),
-                repair_hint(name),
-                Topic::for_manager("state-differs", name),
-            )
-        }));
-    } else {
-        warnings.push(warning(
-            true,
-            format!("managers {} have different data at log index {index}, and no majority agrees", names.join(", ")),
-            "run coffer backup save --stale -r RECIPIENT FILE on each, and compare their secrets. Then demote and promote each manager whose data is wrong",
-            Topic::for_cluster("states-differ"),
-        ));
-    }
+    let ((index, _), by_digest) =
+        rounds.into_iter().max_by_key(|(_, by_digest)| by_digest.values().flatten().count())?;
+    Some(Comparison { index, groups: by_digest.into_values().collect() })
 }
 
 fn repair_hint(name: &str) -> String {

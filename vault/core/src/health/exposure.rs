@@ -1,6 +1,6 @@
 //! The checklists of open cases, and a reminder about nodes that were removed by force.
 
-use super::{Topic, Warning, warning};
+use super::{Topic, Warning};
 use crate::access::{Kind, Permissions, Verb};
 use crate::id::NodeId;
 use crate::state::State;
@@ -29,6 +29,7 @@ struct Checklist {
 }
 
 impl State {
+    /// Returns the open cases and the suspect nodes that a caller may see.
     pub fn exposure_facts(&self, permissions: &Permissions, now: Timestamp) -> ExposureFacts {
         let mut facts = ExposureFacts::default();
         for case in self.exposure().open_cases() {
@@ -55,6 +56,7 @@ impl State {
                 facts.suspect_nodes.push((*id, node.hostname.clone()));
             }
         }
+
         facts
     }
 }
@@ -87,8 +89,7 @@ pub(super) fn warn(facts: &ExposureFacts, warnings: &mut Vec<Warning>) {
         let names = cases
             .flat_map(|case| case.open.iter().map(|item| format!("case:{} {item}", case.number)));
         let list = truncated_list(open, ITEMS_SHOWN);
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("case {number} ({title}) has open items, {} of {total}: {list}", open.len()),
             hint,
             Topic::for_objects("cases-open", names),

@@ -270,10 +270,10 @@ fn warnings_start_exactly_at_their_thresholds() {
     }
 }
 
-fn stored(object: &str, days: [u64; 2]) -> StoredCertificate {
+fn stored(class: Class, name: &str, days: [u64; 2]) -> StoredCertificate {
     let [not_before_secs, not_after_secs] = days.map(|day| day * 86_400);
     let validity = Validity { not_before_secs, not_after_secs };
-    StoredCertificate { object: object.into(), validity }
+    StoredCertificate { class, name: name.into(), validity }
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
         ([0, 40], 31, true),
     ] {
         let mut facts = HealthFacts { now_secs: today * 86_400, ..healthy() };
-        facts.stored_certificates = vec![stored("secret web-tls", days)];
+        facts.stored_certificates = vec![stored(Class::Secret, "web-tls", days)];
         let mut actual = Vec::new();
         warn_about_stored_certificates(&facts, &mut actual);
         assert_eq!(!actual.is_empty(), is_warned, "{days:?} on day {today}");
@@ -300,15 +300,15 @@ fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
 fn stored_certificates_are_listed_by_expiry() {
     let mut facts = HealthFacts { now_secs: 100 * 86_400, ..healthy() };
     facts.stored_certificates = vec![
-        stored("secret b", [0, 101]),
-        stored("config a", [0, 99]),
-        stored("secret c", [0, 999]),
+        stored(Class::Secret, "b", [0, 101]),
+        stored(Class::Config, "a", [0, 99]),
+        stored(Class::Secret, "c", [0, 999]),
     ];
     let mut actual = Vec::new();
     warn_about_stored_certificates(&facts, &mut actual);
     let text = "certificates in secrets or configs expire soon or have expired: config a on 1970-04-10, secret b on 1970-04-12";
     assert_eq!(actual.iter().map(|warning| warning.text.as_str()).collect::<Vec<_>>(), [text]);
-    facts.stored_certificates = vec![stored("secret b", [0, 101]); 12];
+    facts.stored_certificates = vec![stored(Class::Secret, "b", [0, 101]); 12];
     actual.clear();
     warn_about_stored_certificates(&facts, &mut actual);
     assert!(actual[0].text.ends_with(" and 2 more"), "{actual:?}");

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use coffer_pki::validity::Validity;
+use coffer_pki::workload::Serial;
 
 use super::{ManagerFacts, StoredCertificate};
 use crate::access::{Kind, Permissions, Verb};
 use crate::limits::ROOT_WARN_SECS;
+use crate::service::Service;
 use crate::state::State;
 use crate::workload::limits::SIGNER_WARN_SECS;
 use crate::workload::{Record, Requester};
@@ -40,6 +42,14 @@ pub struct Timeline {
     pub is_truncated: bool,
 }
 
+/// The certificates that a service's tasks hold for one of its grants.
+#[derive(Default)]
+struct HeldCertificates<'a> {
+    /// The records in order of expiry. Tasks that share a certificate count once.
+    records: BTreeMap<(u64, Serial), &'a Record>,
+    needs_attention: bool,
+}
+
 impl Timeline {
     /// Collects the certificates in use. It visits every node, task and record.
     pub fn of(
@@ -49,26 +59,31 @@ impl Timeline {
         now_secs: u64,
     ) -> Self {
         let mut timeline = Self { now_secs, entries: Vec::new(), is_truncated: false };
-        let can_see = |kind| permissions.require_some(Verb::See, kind).is_ok();
 
-        if can_see(Kind::Cluster) {
+        if permissions.require_some(Verb::See, Kind::Cluster).is_ok() {
             timeline.add_roots(state);
         }
-        if can_see(Kind::Node) {
+        if permissions.require_some(Verb::See, Kind::Node).is_ok() {
             timeline.add_nodes(state);
         }
-        if can_see(Kind::Cert) {
+        if permissions.require_some(Verb::See, Kind::Cert).is_ok() {
             timeline.add_workload_cas(state);
-            timeline.add_services(state, permissions);
+            for service in state.services().iter() {
+                timeline.add_service(state, service, permissions);
+            }
             timeline.add_issued(state, permissions);
         }
 
         for certificate in stored {
-            let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
-            if Kind::parse(kind).is_ok_and(|kind| permissions.may(Verb::See, kind, name)) {
+            if permissions.may(Verb::See, certificate.class, &certificate.name) {
                 timeline.entries.push(TimelineEntry {
                     needs_attention: now_secs > certificate.late_secs(),
-                    ..entry("stored", name, &certificate.object, certificate.validity)
+                    ..entry(
+                        "stored",
+                        &certificate.name,
+                        &certificate.object(),
+                        certificate.validity,
+                    )
                 });
             }
         }
@@ -144,29 +159,26 @@ impl Timeline {
     }
 
     /// Adds one entry for each grant of a service or volume, from what its tasks really hold.
-    fn add_services(&mut self, state: &State, permissions: &Permissions) {
-        for service in state.services().iter() {
-            let mut grants: BTreeMap<_, (BTreeMap<_, _>, bool)> = BTreeMap::new();
-            let certificates = state
-                .task_certificates(service)
-                .filter_map(|certificate| Some((certificate.record?, certificate)));
-            for (record, certificate) in
-                certificates.filter(|(record, _)| permissions.can_see_certificate(record))
-            {
-                let (records, is_failing) = grants.entry(&certificate.grant.target).or_default();
-                records.insert(record.position(), record);
-                *is_failing |= record.is_overdue(self.now_secs)
-                    || record.revoked.is_some()
-                    || certificate.holding.is_some_and(|holding| !holding.report.error.is_empty());
+    fn add_service(&mut self, state: &State, service: &Service, permissions: &Permissions) {
+        let mut by_target: BTreeMap<_, HeldCertificates<'_>> = BTreeMap::new();
+        for certificate in state.task_certificates(service) {
+            let Some(record) = certificate.record else { continue };
+            if !permissions.can_see_certificate(record) {
+                continue;
             }
-            let noun = service.spec.kind();
-            for (records, needs_attention) in grants.into_values() {
-                self.entries.extend(records.values().next().map(|first| TimelineEntry {
-                    needs_attention,
-                    count: records.len(),
-                    ..record_entry("service", first, &format!("{noun} {}", service.spec.name))
-                }));
-            }
+
+            let held = by_target.entry(&certificate.grant.target).or_default();
+            held.records.insert(record.position(), record);
+            held.needs_attention |= record.is_overdue(self.now_secs)
+                || record.revoked.is_some()
+                || certificate.holding.is_some_and(|holding| !holding.report.error.is_empty());
+        }
+
+        let requester = format!("{} {}", service.spec.kind(), service.spec.name);
+        for HeldCertificates { records, needs_attention } in by_target.into_values() {
+            let Some(first_to_expire) = records.values().next() else { continue };
+            let entry = record_entry("service", first_to_expire, &requester);
+            self.entries.push(TimelineEntry { needs_attention, count: records.len(), ..entry });
         }
     }
 
@@ -188,6 +200,7 @@ impl Timeline {
                 continue;
             }
 
+            // Records come in order of expiry, so a renewal replaces its predecessor.
             let key = (record.request.scope(), &record.request.names);
             if latest.len() < ISSUED_MAX || latest.contains_key(&key) {
                 latest.insert(key, record);

@@ -1,6 +1,6 @@
 //! Warnings about managers that cannot unlock themselves.
 
-use super::{HealthFacts, Topic, Warning, warning};
+use super::{HealthFacts, Topic, Warning};
 
 /// Facts about the managers' unlock commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,8 +31,7 @@ impl HealthFacts {
 pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
     let mut warnings = Vec::new();
     if let Some(failure) = failure {
-        warnings.push(warning(
-            true,
+        warnings.push(Warning::urgent(
             format!("the unlock command has not unlocked this manager: {failure}"),
             "if the cause cannot be fixed, enter the key: coffer cluster unlock",
             Topic::for_cluster("unlock-failed"),
@@ -44,8 +43,7 @@ pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
 pub(super) fn warn_about_local_command(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if let Some(problem) = &facts.unlock.problem {
         let name = &facts.hostname;
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("manager {name} would stay locked after a restart: {problem}"),
             format!("check --unlock-command on {name}, which is retried automatically; until it works, keep the unlock key at hand"),
             Topic::for_manager("would-stay-locked", name),
@@ -61,8 +59,7 @@ pub(super) fn warn_about_missing_commands(facts: &HealthFacts, warnings: &mut Ve
     let mut names: Vec<_> = facts.unlock.peers_without_command.iter().chain(local).collect();
     names.sort();
     for name in names {
-        warnings.push(warning(
-            false,
+        warnings.push(Warning::advisory(
             format!("manager {name} has no unlock command, so it would stay locked after a restart"),
             format!("set COFFERD_UNLOCK_COMMAND on {name} as on the other managers, restart cofferd, and enter the key once: coffer cluster unlock"),
             Topic::for_manager("no-unlock-command", name),

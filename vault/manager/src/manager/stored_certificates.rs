@@ -56,7 +56,7 @@ impl StoredCertificates {
         let findings = self.0.lock();
         let certificates = findings.iter().filter_map(|((class, id), (_, validity))| {
             let name = &state.of_class(*class).get(*id).filter(|object| is_listed(object))?.name;
-            Some(StoredCertificate { object: format!("{class} {name}"), validity: *validity })
+            Some(StoredCertificate { class: *class, name: name.to_string(), validity: *validity })
         });
         certificates.collect()
     }

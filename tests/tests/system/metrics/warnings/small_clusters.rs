@@ -31,7 +31,7 @@ fn two_managers_warn_about_their_count_and_clock_skew() {
     drop(authority);
     nodes.iter().for_each(|node| faketime::step(node, 80 * DAY));
     wait_until_cleared("the clocks of managers", &watched);
-    wait_for_warning("the certificate of manager {name} expires in {}", &watched);
+    wait_for_warning("the certificate of manager {name} expires in {time_left}", &watched);
 }
 
 #[test]
@@ -61,7 +61,10 @@ fn single_manager_warns_about_memory_and_key_rotation() {
     node.coffer(&["cluster", "init"]).assert_ok();
 
     node.create_secret("large", &[b'v'; 90_000]);
-    wait_for_warning("secrets, configs and services use {}% of the memory budget", &[&manager]);
+    wait_for_warning(
+        "secrets, configs and services use {percent}% of the memory budget",
+        &[&manager],
+    );
     manager.stop();
     manager.restart(&["--memory-budget", "50000"]);
     wait_for_warning("secrets, configs and services fill the memory budget", &[&manager]);

@@ -167,9 +167,9 @@ fn expiries(
 
     let stored = manager.metrics().stored_certificates.list_undated(state);
     let certificates = stored.iter().filter_map(|certificate| {
-        let (kind, name) = certificate.object.split_once(' ')?;
-        let expiry_kind = ExpiryKind::from_word(kind)?;
-        let kind = Kind::parse(kind).ok()?;
+        let name = &certificate.name;
+        let kind = Kind::from(certificate.class);
+        let expiry_kind = ExpiryKind::from_word(kind.as_str())?;
         let expires_at = from_secs(certificate.validity.not_after_secs);
         (expires_at > now && permissions.may(Verb::See, kind, name))
             .then(|| entry(expiry_kind, name, expires_at, true))
