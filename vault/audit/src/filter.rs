@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
+use coffer_core::workload::Owner;
 
 use super::Record;
 
@@ -133,7 +134,10 @@ impl Record {
     pub(super) fn terms(&self) -> impl Iterator<Item = Term<'_>> + Clone {
         let actor = &self.actor;
         // The records of ACME clients name the owner of their quota, as in `user alice`.
-        let identity = self.attribution.identity.trim_start_matches("user ");
+        let identity = match Owner::parse(&self.attribution.identity) {
+            Some(Owner::User(name)) => name,
+            Some(Owner::Team(_)) | None => self.attribution.identity.as_str(),
+        };
         let call_terms = [
             (!identity.is_empty()).then_some(Term::Who(identity)),
             actor.client.as_deref().map(|client| Term::Who(client.name())),

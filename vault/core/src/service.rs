@@ -24,6 +24,7 @@ use crate::number::saturate;
 use crate::secret::{Class, Meta};
 use crate::service::task::Claim;
 use crate::template::{Template, TemplateError};
+use crate::workload::Owner;
 
 mod certificate;
 mod change;
@@ -516,8 +517,8 @@ impl Service {
     /// Returns the quota for its certificates: that of its team, or else of its first author.
     pub(crate) fn certificate_owner(&self) -> String {
         match (&self.team, self.authors.first()) {
-            (Some(team), _) => format!("team {team}"),
-            (None, Some(author)) => format!("user {author}"),
+            (Some(team), _) => Owner::Team(team.as_str()).to_string(),
+            (None, Some(author)) => Owner::User(author.as_str()).to_string(),
             (None, None) => String::new(),
         }
     }

@@ -24,7 +24,7 @@ pub use authority::{Authority, Ca, Phase, Replacement};
 pub use holding::{Holding, SharedCertificate, TaskCertificateReport, TaskCertificateRequest};
 pub use profile::{DEFAULT_PROFILE, Profile, ProfileSpec, Terms};
 pub use records::{Charge, Record, Records};
-pub use request::{CertificateRequest, Requester, Variables};
+pub use request::{CertificateRequest, Owner, Requester, Variables};
 
 /// A change to the workload CA, its profiles or its certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]

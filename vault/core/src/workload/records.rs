@@ -14,7 +14,7 @@ use super::limits::{
     GUARANTEED_RECORD_BYTES, OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX, RENEWAL_MIN_SECS,
     REQUESTER_RECORD_BYTES_MAX, SWEEP_BATCH, TTL_MAX_SECS,
 };
-use super::request::{CertificateRequest, Requester, Variables};
+use super::request::{CertificateRequest, Owner, Requester, Variables};
 use crate::access::{AccessRefusal, IdentityName, Names, RefusalKind, add_authors};
 use crate::id::{ObjectId, TaskId};
 
@@ -123,7 +123,7 @@ impl Record {
     /// Returns the team or user that pays for the record, or an empty string for root.
     fn payer(&self) -> String {
         match &self.charge {
-            Charge::Team(team) => format!("team {team}"),
+            Charge::Team(team) => Owner::Team(team.as_str()).to_string(),
             Charge::Owner | Charge::Released => self.request.owner.clone(),
         }
     }

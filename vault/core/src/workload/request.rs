@@ -1,5 +1,6 @@
 //! A request for a certificate, in the form that every API translates to.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use coffer_pki::workload::{Name, Serial, Usage};
@@ -48,7 +49,7 @@ pub struct Variables {
 pub struct CertificateRequest {
     pub profile: String,
     pub requester: Requester,
-    /// The quota that the certificate counts against: `team PREFIX` or `user NAME`. It is empty for
+    /// The quota that the certificate counts against, as the text of an [`Owner`]. It is empty for
     /// root, and for root's services that belong to no team.
     pub owner: String,
     pub variables: Variables,
@@ -58,6 +59,34 @@ pub struct CertificateRequest {
     pub ttl_secs: Option<u64>,
     /// The certificate that this one renews.
     pub replaces: Option<Serial>,
+}
+
+/// Whose quota a certificate or an ACME key counts against. Records store it as text, which cannot
+/// change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner<'a> {
+    User(&'a str),
+    Team(&'a str),
+}
+
+impl<'a> Owner<'a> {
+    /// Parses the stored text. Root has no quota of its own, so its empty text gives `None`.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        match text.split_once(' ')? {
+            ("user", name) => Some(Self::User(name)),
+            ("team", pattern) => Some(Self::Team(pattern)),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Owner<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User(name) => write!(f, "user {name}"),
+            Self::Team(pattern) => write!(f, "team {pattern}"),
+        }
+    }
 }
 
 impl Requester {
