@@ -38,7 +38,7 @@ pub use calls::{CALLS, Call, CallRule, Caller, may_call};
 pub use explain::PermissionHolder;
 pub use fetched_keys::{AddressError, FetchedKeys, require_dialable, require_proxiable};
 pub(crate) use file::{Declaration, Fact, IssuerFact, UserLine};
-pub use file::{LineError, PolicyFile};
+pub use file::{FactLine, LineError, PolicyFile};
 pub use former_logins::FormerLogin;
 pub use identity::{
     Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, SessionOrigin,
@@ -53,6 +53,7 @@ pub use permissions::{Permissions, RequiredPermission};
 pub use policy::{Credential, Policy};
 pub use policy_change::{Batch, IdentityChange, PolicyChange};
 pub use refusal::{AccessRefusal, RefusalKind};
+pub(crate) use refusal::{denied, invalid};
 pub use request::{AccessRequest, Decision, RequestChange, RequestedGrant, Verdict};
 pub(crate) use role::words;
 pub use role::{Kind, Role, Verb, WordError};

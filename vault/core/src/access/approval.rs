@@ -9,7 +9,7 @@ use super::names::IdentityName;
 use super::permissions::{Permissions, RequiredPermission};
 use super::policy::Policy;
 use super::policy_change::PolicyChange;
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, RefusalKind, denied, invalid};
 use super::request::{AccessRequest, Decision, RequestChange, RequestedGrant, Verdict};
 use super::role::{Kind, Verb};
 use crate::audit::attribution::Note;
@@ -23,6 +23,40 @@ use crate::time::Timestamp;
 impl RequestedGrant {
     fn is_within(&self, permissions: &Permissions, now: Timestamp) -> bool {
         permissions.binding_for(&RequiredPermission::to_grant(&self.binding(now))).is_some()
+    }
+
+    /// Checks that the caller is asking for itself, and could not simply grant the role.
+    fn require_requester(
+        &self,
+        permissions: &Permissions,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        if permissions.identity().is_none_or(|caller| caller.name != self.identity) {
+            return Err(denied("only an identity can request a role, and only for itself"));
+        }
+        if self.is_within(permissions, now) {
+            let grant = self.as_grant();
+            return Err(denied(format!(
+                "you do not need approval for this. Run: coffer access grant {grant}"
+            )));
+        }
+        Ok(())
+    }
+
+    fn validate(&self) -> Result<(), AccessRefusal> {
+        if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(&self.duration_secs) {
+            return Err(invalid(format!(
+                "the requested duration must be from 1 s to {REQUESTED_DAYS_MAX} days. For longer access, ask an admin for a grant"
+            )));
+        }
+
+        let reason = self.reason.as_str();
+        if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX {
+            return Err(invalid(format!(
+                "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters are escaped and count as several"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -109,43 +143,44 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         permissions.require_login()?;
-        let caller = permissions.identity().map(|identity| &identity.name);
-        let (id, decision) = match change {
-            RequestChange::Open(_, requested) if caller != Some(&requested.identity) => {
-                return denied("only an identity can request a role, and only for itself");
+        match change {
+            RequestChange::Open(_, requested) => requested.require_requester(permissions, now),
+            RequestChange::Close(id, decision) => {
+                self.require_decider(*id, decision, permissions, now)
             }
-            RequestChange::Open(_, requested) if requested.is_within(permissions, now) => {
-                let grant = requested.as_grant();
-                return denied(&format!(
-                    "you do not need approval for this. Run: coffer access grant {grant}"
-                ));
-            }
-            RequestChange::Open(..) => return Ok(()),
-            RequestChange::Close(id, decision) => (id, decision),
-        };
+        }
+    }
 
-        let mut visible = self.requests_for(permissions, None, now);
-        let requested =
-            &visible.find(|request| request.id == *id).ok_or_else(|| request_not_found(*id))?.grant;
-        let identity_name = &requested.identity;
-        let is_requester = caller == Some(&requested.identity);
+    /// Checks that the caller may give this verdict on a request that it can see.
+    fn require_decider(
+        &self,
+        id: ObjectId,
+        decision: &Decision,
+        permissions: &Permissions,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let request = self.requests_for(permissions, None, now).find(|request| request.id == id);
+        let requested = &request.ok_or_else(|| request_not_found(id))?.grant;
+        let requester = &requested.identity;
+
+        let caller = permissions.identity().map(|identity| &identity.name);
+        if decision.decided_by.as_ref() != caller {
+            return Err(denied("you cannot decide on behalf of another identity"));
+        }
 
         match decision.verdict {
-            _ if decision.decided_by.as_ref() != caller => {
-                denied("you cannot decide on behalf of another identity")
-            }
             // Reject approvers without an identity. The requester may also be root on a manager or
             // a member of a built-in group, so a self-approval could not be detected.
-            Verdict::Approved if caller.is_none() => denied(&format!(
-                "root and the built-in groups cannot approve requests, because {identity_name} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
+            Verdict::Approved if caller.is_none() => Err(denied(format!(
+                "root and the built-in groups cannot approve requests, because {requester} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
                 requested.as_grant()
-            )),
-            Verdict::Approved if is_requester => {
-                denied("you cannot approve your own request: ask another admin")
+            ))),
+            Verdict::Approved if caller == Some(requester) => {
+                Err(denied("you cannot approve your own request: ask another admin"))
             }
-            Verdict::Withdrawn if !is_requester => denied(&format!(
-                "only {identity_name} can withdraw this request. To deny it, run: coffer access deny {id}"
-            )),
+            Verdict::Withdrawn if caller != Some(requester) => Err(denied(format!(
+                "only {requester} can withdraw this request. To deny it, run: coffer access deny {id}"
+            ))),
             Verdict::Approved | Verdict::Denied | Verdict::Withdrawn => Ok(()),
         }
     }
@@ -167,54 +202,53 @@ impl Policy {
         requested: &RequestedGrant,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let RequestedGrant { identity: identity_name, role, names, duration_secs, reason } =
-            requested;
-        let identity = self.identity(identity_name.as_str());
-        let requester = identity.ok_or_else(|| AccessRefusal::unknown_name(identity_name))?.id;
+        let RequestedGrant { identity: name, role, names, .. } = requested;
+        let identity = self.identity(name.as_str());
+        let requester = identity.ok_or_else(|| AccessRefusal::unknown_name(name))?.id;
 
-        if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(duration_secs) {
-            return invalid(format!(
-                "the requested duration must be from 1 s to {REQUESTED_DAYS_MAX} days. For longer access, ask an admin for a grant"
-            ));
-        }
-        if reason.as_str().trim().is_empty() || reason.as_str().len() > REASON_BYTES_MAX {
-            return invalid(format!(
-                "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters are escaped and count as several"
-            ));
-        }
+        requested.validate()?;
         if self.has_binding_at_least_as_long(&requested.binding(now)) {
-            return invalid(format!(
-                "{identity_name} already has the {role} role over '{names}' for at least that long"
-            ));
+            return Err(invalid(format!(
+                "{name} already has the {role} role over '{names}' for at least that long"
+            )));
         }
 
+        self.make_room_for_request(requester, now)?;
+        if self.requests.contains_key(&id) {
+            return Err(invalid(format!("request {id} already exists and cannot be changed")));
+        }
+
+        let grant = requested.clone();
+        let until = now.plus(ACCESS_REQUEST_NS);
+        self.put_request(AccessRequest { id, requester, grant, until, decision: None });
+        Ok(())
+    }
+
+    /// Drops expired requests, and fails if there is still no room for another from `requester`.
+    fn make_room_for_request(
+        &mut self,
+        requester: ObjectId,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
         // No requester can be at its limit while all requests together are below it.
-        let dropped_by = self.expiry_cutoff(now, self.requests.len(), IDENTITY_REQUESTS_MAX);
-        let expired =
-            self.requests().filter(|request| request.until <= dropped_by).map(|request| request.id);
-        for id in expired.collect::<Vec<_>>() {
+        let cutoff = self.expiry_cutoff(now, self.requests.len(), IDENTITY_REQUESTS_MAX);
+        let expired = self.requests().filter(|request| request.until <= cutoff);
+        for id in expired.map(|request| request.id).collect::<Vec<_>>() {
             self.requests.remove(&id);
         }
 
         // Closed requests also count toward the limit. Otherwise a caller could fill the audit log
         // by repeatedly opening and withdrawing requests.
-        let request_count =
-            self.requests().filter(|request| request.requester == requester).count();
-        if request_count >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
+        let count = self.requests().filter(|request| request.requester == requester).count();
+        if count >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
             return Err(RefusalKind::Full.with_message(format!(
                 "too many requests: the limit is {IDENTITY_REQUESTS_MAX} requests an hour per identity and {ACCESS_REQUESTS_MAX} in total. Wait, or ask an admin for a grant"
             )));
         }
-
-        if self.requests.contains_key(&id) {
-            return invalid(format!("request {id} already exists and cannot be changed"));
-        }
-        let requested = requested.clone();
-        let until = now.plus(ACCESS_REQUEST_NS);
-        self.put_request(AccessRequest { id, requester, grant: requested, until, decision: None });
         Ok(())
     }
 
+    /// Records the decision on an open request. An approval also grants the requested role.
     fn close_request(
         &mut self,
         id: ObjectId,
@@ -224,21 +258,18 @@ impl Policy {
         let request = self.requests.get(&id).cloned().ok_or_else(|| request_not_found(id))?;
         let requester = self.requester(&request, now).ok_or_else(|| request_not_found(id))?;
         if let Some(earlier) = &request.decision {
-            return invalid(format!("request {id} was already {}", earlier.verdict.as_str()));
+            return Err(invalid(format!("request {id} was already {}", earlier.verdict.as_str())));
         }
 
         if decision.verdict == Verdict::Approved {
             if !requester.is_active(now) {
-                return Err(AccessRefusal {
-                    kind: RefusalKind::Invalid,
-                    ..requester.inactive_error()
-                });
+                return Err(invalid(requester.inactive_error()));
             }
             if self.could_grant(requester, &request.grant, now) {
-                return invalid(format!(
+                return Err(invalid(format!(
                     "cannot approve this request: {} can already grant this role without approval, and could log in as the approver",
                     requester.name
-                ));
+                )));
             }
             *self = self.with_approved(&request.grant, now)?;
         }
@@ -295,12 +326,4 @@ fn request_not_found(id: ObjectId) -> AccessRefusal {
     RefusalKind::NotFound.with_message(format!(
         "request {id} not found, or not visible to you. Requests expire after an hour. See: coffer access requests"
     ))
-}
-
-fn denied(text: &str) -> Result<(), AccessRefusal> {
-    Err(RefusalKind::Denied.with_message(text))
-}
-
-fn invalid(text: String) -> Result<(), AccessRefusal> {
-    Err(RefusalKind::Invalid.with_message(text))
 }

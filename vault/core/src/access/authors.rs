@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::RequiredPermission;
 use super::{
-    AccessRequest, Binding, CodeDigest, Credential, FOREVER, Identity, IdentityName, Login, Names,
-    Permissions, Policy, PolicyChange, RequestChange, Role, Verdict,
+    AccessRequest, Binding, CodeDigest, Credential, FOREVER, IdentityChange, IdentityName, Login,
+    Names, Permissions, Policy, PolicyChange, RequestChange, Role, Verdict,
 };
 use crate::limits::{AUTHORS_MAX, SPONSORS_MAX};
 use crate::time::Timestamp;
@@ -30,6 +30,11 @@ impl Author {
     /// Returns its name, followed by those of its sponsors.
     pub(crate) fn names(&self) -> impl Iterator<Item = &IdentityName> {
         [&self.name].into_iter().chain(&*self.sponsors)
+    }
+
+    /// Returns whether `name` is this author or one of its sponsors.
+    fn involves(&self, name: &IdentityName) -> bool {
+        self.names().any(|other| other == name)
     }
 }
 
@@ -104,9 +109,8 @@ impl Policy {
         needs: &[RequiredPermission],
     ) -> Arc<[IdentityName]> {
         // A lead can give a binding to anyone, and must not become the sponsor of all their work.
-        let useful = permissions.bindings().filter(|binding| {
-            needs.iter().any(|need| binding.allows(need.verb, need.kind, &need.name))
-        });
+        let useful =
+            permissions.bindings().filter(|binding| needs.iter().any(|need| binding.meets(need)));
         let granters =
             useful.filter_map(|binding| self.author_of(&binding.identity, &binding.into()));
         let all = permissions
@@ -127,30 +131,32 @@ impl Policy {
         needs: &[RequiredPermission],
     ) -> bool {
         // Anyone may be behind a built-in group.
-        let Some(caller) = permissions.identity().filter(|caller| caller.name != *other) else {
+        let Some(caller) = permissions.identity() else { return false };
+        if caller.name == *other || self.has_login_from(&caller.name, other) {
             return false;
-        };
+        }
 
-        let is_involved = |author: &Author| author.names().any(|name| name == other);
-        let is_given =
-            |identity, delegation| self.author_of(identity, &delegation).is_some_and(is_involved);
-        let has_given_login = self.authors_of(&caller.name).any(|(delegation, author)| {
+        let mut independent = Vec::new();
+        for binding in permissions.bindings() {
+            let granter = self.author_of(&binding.identity, &binding.into());
+            let membership = Delegation::Group(binding.identity.clone());
+            let recruiter = self.author_of(&caller.name, &membership);
+            if !granter.into_iter().chain(recruiter).any(|author| author.involves(other)) {
+                independent.push(binding);
+            }
+        }
+
+        needs.iter().all(|need| independent.iter().any(|binding| binding.meets(need)))
+    }
+
+    /// Returns whether `other` gave an identity a way to log in that still works.
+    fn has_login_from(&self, identity: &IdentityName, other: &IdentityName) -> bool {
+        self.authors_of(identity).any(|(delegation, author)| {
             matches!(delegation, Delegation::Credential(_) | Delegation::Reinstatement)
-                && is_involved(author)
+                && author.involves(other)
                 && !author.is_frozen
-                && self.delegation_expiry(&caller.name, delegation).is_some()
-        });
-
-        let independent = permissions.bindings().filter(|binding| {
-            !is_given(&binding.identity, Delegation::from(*binding))
-                && !is_given(&caller.name, Delegation::Group(binding.identity.clone()))
-        });
-        let independent: Vec<_> = independent.collect();
-
-        !has_given_login
-            && needs.iter().all(|need| {
-                independent.iter().any(|binding| binding.allows(need.verb, need.kind, &need.name))
-            })
+                && self.delegation_expiry(identity, delegation).is_some()
+        })
     }
 
     /// Returns when a delegation expires, or `None` if the identity no longer has it.
@@ -159,6 +165,7 @@ impl Policy {
         identity_name: &IdentityName,
         delegation: &Delegation,
     ) -> Option<Timestamp> {
+        // A group has bindings too, so only the other delegations need an identity.
         let identity = self.identity(identity_name.as_str());
         match delegation {
             Delegation::Binding(role, names) => self
@@ -166,9 +173,8 @@ impl Policy {
                 .iter()
                 .find(|binding| binding.role == *role && binding.names == *names)
                 .map(|binding| binding.until),
-            Delegation::Reinstatement => {
-                Some(identity.filter(|identity| !identity.is_suspended)?.until)
-            }
+            Delegation::Reinstatement if identity?.is_suspended => None,
+            Delegation::Reinstatement => Some(identity?.until),
             Delegation::Group(group) => identity?.groups.contains(group).then_some(FOREVER),
             Delegation::Credential(Credential::Login(login)) => {
                 identity?.logins.contains(login).then_some(FOREVER)
@@ -193,26 +199,7 @@ impl Policy {
         match change {
             PolicyChange::Grant(binding) => self.record_grant(before, binding, author),
             PolicyChange::Revoke(binding) => self.update_teams(before, &binding.names, author),
-            PolicyChange::Identity(change) => {
-                let credentials = [
-                    change.invite.map(Credential::Invitation),
-                    change.add_login.clone().map(Credential::Login),
-                    change.add_token.as_ref().map(|token| Credential::Token(token.digest)),
-                ];
-                for credential in credentials.into_iter().flatten() {
-                    self.set_author(&change.name, Delegation::Credential(credential), author);
-                }
-                let is_reinstated = |old: &Arc<Identity>| {
-                    old.is_suspended && change.is_suspended == Some(false)
-                        || change.until > Some(old.until)
-                };
-                if before.identity(change.name.as_str()).is_some_and(is_reinstated) {
-                    self.set_author(&change.name, Delegation::Reinstatement, author);
-                }
-                if let Some(binding) = &change.grant {
-                    self.record_grant(before, binding, author);
-                }
-            }
+            PolicyChange::Identity(change) => self.record_identity_change(before, change, author),
             PolicyChange::Group { name, add, .. } => {
                 for member in add {
                     self.set_author(member, Delegation::Group(name.clone()), author);
@@ -226,6 +213,7 @@ impl Policy {
                     && self.bindings_of(grant.identity.as_str())
                         != before.bindings_of(grant.identity.as_str())
                 {
+                    // Only the role and the names are recorded, so the time does not matter.
                     self.record_grant(before, &grant.binding(Timestamp::default()), author);
                 }
             }
@@ -239,9 +227,7 @@ impl Policy {
                 }
             }
             PolicyChange::RemoveIssuer { name, .. } => {
-                for group in
-                    before.provider_groups().filter(|group| group.issuer() == Some(name.as_str()))
-                {
+                for group in before.groups_of_issuer(name) {
                     self.authors.remove(group);
                 }
             }
@@ -259,6 +245,28 @@ impl Policy {
         }
     }
 
+    fn record_identity_change(
+        &mut self,
+        before: &Self,
+        change: &IdentityChange,
+        author: Option<&Author>,
+    ) {
+        for credential in change.new_credentials() {
+            self.set_author(&change.name, Delegation::Credential(credential), author);
+        }
+
+        if let Some(previous) = before.identity(change.name.as_str()) {
+            let is_resumed = previous.is_suspended && change.is_suspended == Some(false);
+            if is_resumed || change.extends(previous) {
+                self.set_author(&change.name, Delegation::Reinstatement, author);
+            }
+        }
+
+        if let Some(binding) = &change.grant {
+            self.record_grant(before, binding, author);
+        }
+    }
+
     fn record_grant(&mut self, before: &Self, binding: &Binding, author: Option<&Author>) {
         self.set_author(&binding.identity, binding.into(), author);
         self.update_teams(before, &binding.names, author);
@@ -271,11 +279,8 @@ impl Policy {
             && !identity.logins.contains(&login)
         {
             let inviter = before.author_of(&identity.name, &Delegation::Credential(invitation));
-            self.set_author(
-                &identity.name,
-                Delegation::Credential(Credential::Login(login)),
-                inviter,
-            );
+            let delegation = Delegation::Credential(Credential::Login(login));
+            self.set_author(&identity.name, delegation, inviter);
         }
     }
 

@@ -5,15 +5,14 @@
 
 use std::fmt;
 
-use super::identity::{FOREVER, Identity};
-use super::names::IdentityName;
+use super::identity::FOREVER;
 use super::permissions::RequiredPermission;
 use super::policy::Policy;
 use super::policy_change::{Batch, IdentityChange, PolicyChange};
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, invalid};
 use super::request::{RequestChange, Verdict};
 use super::role::{Kind, Verb};
-use crate::limits::{GROUPS_MAX, IDENTITIES_MAX};
+use crate::limits::GROUPS_MAX;
 use crate::time::Timestamp;
 
 impl Policy {
@@ -33,7 +32,7 @@ impl Policy {
         if index == self.index {
             return Ok(());
         }
-        Err(RefusalKind::Invalid.with_message(format!(
+        Err(invalid(format!(
             "access has changed since the plan was made (index {index}, now {}), so nothing was applied. Run 'coffer access plan' again",
             self.index
         )))
@@ -88,21 +87,16 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         if !step.is_allowed_in_file() {
-            return Err(
-                RefusalKind::Invalid.with_message("this change is not allowed in a policy file")
-            );
+            return Err(invalid("this change is not allowed in a policy file"));
         }
 
-        let is_new =
-            |policy: &Self, name: &IdentityName| !policy.has_name(name) && name.issuer().is_none();
         if let PolicyChange::Identity(change) = step
-            && is_new(self, &change.name)
+            && self.is_free_name(&change.name)
         {
-            AccessRefusal::require_capacity(self.identities().len(), IDENTITIES_MAX, "identities")?;
-            self.put_identity(Identity::new(change.id, change.name.clone()));
+            self.put_identity(self.new_identity(change.id, &change.name)?);
         }
         if let PolicyChange::Group { name, .. } = step
-            && is_new(self, name)
+            && self.is_free_name(name)
         {
             AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());

@@ -14,7 +14,7 @@ use super::identity::{FOREVER, Identity, Session, SessionOrigin, session_id};
 use super::permissions::Permissions;
 use super::policy::{Credential, Policy};
 use super::policy_change::{IdentityChange, PolicyChange};
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, RefusalKind, invalid};
 use super::token::TokenDigest;
 use crate::limits::{PROGRAM_SESSION_NS, SESSION_NS};
 use crate::time::Timestamp;
@@ -85,6 +85,10 @@ impl Session {
         TokenDigest(*self.key.bytes()).to_string()
     }
 
+    fn parent(&self) -> Option<KeyDigest> {
+        self.lease?.parent
+    }
+
     /// Returns the session with an earlier expiry. Its lease moves too, since that limits renewals.
     pub(super) fn with_earlier_expiry(&self, until: Timestamp) -> Self {
         let moved_ns = self.until.since(until);
@@ -133,7 +137,7 @@ impl Permissions {
         {
             return Ok(());
         }
-        Err(RefusalKind::Invalid.with_message(
+        Err(invalid(
             "a child token has exactly its parent's permissions, so 'policies' cannot change them. For a token with other permissions, run: coffer access token create NAME --role ROLE --names NAMES",
         ))
     }
@@ -145,19 +149,24 @@ impl Policy {
     pub(super) fn authenticate(&self, key: &KeyDigest) -> Option<(&Arc<Identity>, Session)> {
         let (identity, mut session) = self.session_or_token(key)?;
 
-        let mut next = session.lease.and_then(|lease| lease.parent);
+        let mut ancestor = session.parent();
         for _ in 0..ANCESTORS_MAX {
-            let Some(key) = next else { break };
-            let (owner, parent) = self.session_or_token(&key)?;
+            let Some(parent_key) = ancestor else { break };
+            let (owner, parent) = self.session_or_token(&parent_key)?;
             // An access token could be added whose digest is the key of a revoked parent.
             if owner.id != identity.id || parent.origin != session.origin {
                 return None;
             }
 
-            next = parent.lease.and_then(|lease| lease.parent);
+            ancestor = parent.parent();
             session.until = session.until.min(parent.until);
+            // Only the login at the top of the chain stores what the OIDC provider reported.
             session.groups = parent.groups;
             session.is_by_device_flow = parent.is_by_device_flow;
+        }
+        if ancestor.is_some() {
+            // The session is nested too deeply.
+            return None;
         }
 
         if let SessionOrigin::Token(digest) = session.origin {
@@ -168,12 +177,12 @@ impl Policy {
         }
         session.until = session.until.min(identity.until);
 
-        next.is_none().then_some((identity, session))
+        Some((identity, session))
     }
 
     /// Returns the login or access token that a session descends from, which may be itself.
     pub fn root_ancestor(&self, key: KeyDigest) -> KeyDigest {
-        let parent_of = |key: KeyDigest| self.programs.find(&key)?.1.lease?.parent;
+        let parent_of = |key: KeyDigest| self.programs.find(&key)?.1.parent();
         (0..ANCESTORS_MAX).fold(key, |key, _| parent_of(key).unwrap_or(key))
     }
 
@@ -228,20 +237,21 @@ impl Policy {
         self.programs.insert(identity.name.clone(), child);
         match (self.authenticate(&parent), self.authenticate(&key)) {
             (_, Some(_)) => Ok(()),
-            (Some(_), None) => Err(RefusalKind::Invalid.with_message(format!(
+            (Some(_), None) => Err(invalid(format!(
                 "child tokens can be nested at most {ANCESTORS_MAX} deep: create this one from an earlier token"
             ))),
             // Making room would evict an ancestor.
-            (None, None) => Err(RefusalKind::Full
-                .with_message(format!("{} has too many sessions: revoke some first", identity.name))),
+            (None, None) => Err(RefusalKind::Full.with_message(format!(
+                "{} has too many sessions: revoke some first",
+                identity.name
+            ))),
         }
     }
 
     fn renew(&mut self, key: KeyDigest, ttl_ns: u64, now: Timestamp) -> Result<(), AccessRefusal> {
         let (identity, Session { origin, lease, .. }) = self.valid_session(&key, now)?;
         let renewable = lease.filter(|lease| lease.terms.is_renewable);
-        let renewable =
-            renewable.ok_or_else(|| RefusalKind::Invalid.with_message("lease is not renewable"))?;
+        let renewable = renewable.ok_or_else(|| invalid("lease is not renewable"))?;
         // An issuer's lifetime for sessions also limits each renewal.
         let is_jwt_login = origin.issuer().is_some()
             && renewable.parent.is_none()

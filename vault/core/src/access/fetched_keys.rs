@@ -35,6 +35,8 @@ const PRIVATE: [&str; 7] = [
     "198.18.0.0/15",
     "2002::/16",
 ];
+const GLOBAL_V6: &str = "2000::/3";
+const NAT64: &str = "64:ff9b::/96";
 
 /// The top-level domains that have no public names.
 const PRIVATE_DOMAINS: [&str; 6] = ["arpa", "corp", "internal", "lan", "local", "localdomain"];
@@ -117,27 +119,28 @@ pub fn require_proxiable(host: &str, allows_private: bool) -> Result<(), Address
 
 /// Returns the address if keys may be fetched from it.
 pub fn require_dialable(address: IpAddr, allows_private: bool) -> Result<IpAddr, AddressError> {
-    let is_in = |address, networks: &[&str]| {
-        networks.iter().any(|network| {
-            Network::parse(network).expect("the built-in networks are valid").contains(address)
-        })
-    };
     let target = match address.to_canonical() {
         // A NAT64 address routes to the IPv4 address in its last four bytes.
-        IpAddr::V6(outer) if is_in(address, &["64:ff9b::/96"]) => {
+        IpAddr::V6(outer) if is_in(address, &[NAT64]) => {
             let [.., a, b, c, d] = outer.octets();
             Ipv4Addr::new(a, b, c, d).into()
         }
         plain @ (IpAddr::V4(_) | IpAddr::V6(_)) => plain,
     };
-    let is_private = is_in(target, &PRIVATE) || target.is_ipv6() && !is_in(target, &["2000::/3"]);
+
     if is_in(target, &FORBIDDEN) {
-        Err(AddressError::Forbidden(address))
-    } else if is_private && !allows_private {
-        Err(AddressError::Private(address))
-    } else {
-        Ok(address)
+        return Err(AddressError::Forbidden(address));
     }
+
+    let is_local_v6 = target.is_ipv6() && !is_in(target, &[GLOBAL_V6]);
+    let is_private = is_local_v6 || is_in(target, &PRIVATE);
+    if is_private && !allows_private { Err(AddressError::Private(address)) } else { Ok(address) }
+}
+
+fn is_in(address: IpAddr, networks: &[&str]) -> bool {
+    networks.iter().any(|network| {
+        Network::parse(network).expect("the built-in networks are valid").contains(address)
+    })
 }
 
 #[cfg(test)]

@@ -106,6 +106,26 @@ pub struct LineError {
     pub text: String,
 }
 
+/// The parts of a line in a plan that a client acts on. A plan's lines cannot go through
+/// [`PolicyFile::parse`], because they abbreviate an issuer's keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FactLine<'a> {
+    /// The name in an `identity` line.
+    pub identity: Option<&'a str>,
+    /// The expiry, as it is written.
+    pub until: Option<&'a str>,
+}
+
+impl<'a> FactLine<'a> {
+    pub fn parse(line: &'a str) -> Self {
+        let words = split_words(line);
+        Self {
+            identity: if let ["identity", name, ..] = words[..] { Some(name) } else { None },
+            until: if let [_, _, .., "until", time] = words[..] { Some(time) } else { None },
+        }
+    }
+}
+
 impl PolicyFile {
     /// Parses a policy file. Any line that mentions an identity or group also declares it, except
     /// for a `grant` line.
@@ -130,38 +150,33 @@ impl PolicyFile {
         conflicts.min_by_key(|error| error.line).map_or(Ok(()), Err).map(|()| file)
     }
 
+    /// Adds what one line declares. `line` is its number.
     fn read_line(&mut self, line: usize, text: &str) -> Result<(), String> {
-        let words = words::split(text, '\'', |c| c.is_ascii_whitespace());
-        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
         let permanent = Declaration { line, until: FOREVER };
-        match words.as_slice() {
+        match split_words(text).as_slice() {
             [] => Ok(()),
             [first, ..] if first.starts_with('#') => Ok(()),
-            ["scope", names @ ..] if !names.is_empty() => names
-                .iter()
-                .try_for_each(|names| self.add_to_scope(stringify_error(Names::parse(names))?)),
+            ["scope", patterns @ ..] if !patterns.is_empty() => {
+                patterns.iter().try_for_each(|pattern| self.add_to_scope(pattern))
+            }
             ["issuer", ..] => self.declare_issuer(stringify_error(Issuer::parse(text))?, permanent),
-            ["identity", name, expiry @ ..] => self.declare(
-                Fact::Identity(parse_identity(name)?),
-                Declaration { line, until: parse_expiry(expiry)? },
-            ),
+            ["identity", name, expiry @ ..] => {
+                let fact = Fact::Identity(parse_identity(name)?);
+                self.declare(fact, Declaration { line, until: parse_expiry(expiry)? })
+            }
             ["group", group, members @ ..] => {
                 let group = parse_identity(group)?;
                 for member in members {
-                    self.declare(
-                        Fact::Member { group: group.clone(), member: parse_identity(member)? },
-                        permanent,
-                    )?;
+                    let member = parse_identity(member)?;
+                    self.declare(Fact::Member { group: group.clone(), member }, permanent)?;
                 }
                 self.declare(Fact::Group(group), permanent)
             }
             ["grant", name, role, names, expiry @ ..] => {
                 let role = stringify_error(Role::parse(role))?;
                 let names = stringify_error(Names::parse(names))?;
-                self.declare(
-                    Fact::Grant(parse_identity(name)?, role, names),
-                    Declaration { line, until: parse_expiry(expiry)? },
-                )
+                let fact = Fact::Grant(parse_identity(name)?, role, names);
+                self.declare(fact, Declaration { line, until: parse_expiry(expiry)? })
             }
             ["login", name, "ssh", key] => {
                 let key = Fingerprint::parse(key)
@@ -169,48 +184,43 @@ impl PolicyFile {
                 self.declare(Fact::Login(parse_identity(name)?, Login::SshKey(key)), permanent)
             }
             ["login", name, "jwt", issuer, claims @ ..] => {
-                let login = JwtLogin::parse_claims(
-                    stringify_error(IssuerName::parse(issuer))?,
-                    claims.iter().copied(),
-                );
-                self.declare(
-                    Fact::Login(parse_identity(name)?, Login::Jwt(stringify_error(login)?)),
-                    permanent,
-                )
-            }
-            ["login", name, "user", user] => {
-                let user =
-                    user.rsplit_once(':').and_then(|(host, uid)| Some((host, uid.parse().ok()?)));
-                let (host, uid) =
-                    user.ok_or("expected a manager and a user ID, as in host-1:1000")?;
+                let issuer = stringify_error(IssuerName::parse(issuer))?;
                 let name = parse_identity(name)?;
-                let host = host.to_owned();
-                self.users.push(UserLine { line, name, host, uid });
-                Ok(())
+                let login =
+                    stringify_error(JwtLogin::parse_claims(issuer, claims.iter().copied()))?;
+                self.declare(Fact::Login(name, Login::Jwt(login)), permanent)
             }
+            ["login", name, "user", user] => self.add_user(line, name, user),
             [word @ ("can" | "cannot"), name, verb, object] => {
                 let verb = stringify_error(Verb::parse(verb))?;
                 let (kind, names) = parse_object(object)?;
+                // An admin has every permission that exists.
                 if !Role::Admin.allows(verb, kind) {
                     return Err(format!("{kind} has no verb {verb}: see 'coffer access roles'"));
                 }
-                let can = *word == "can";
                 let identity = parse_identity(name)?;
-                self.claims.push(Claim { line, can, identity, verb, kind, names });
+                self.claims.push(Claim { line, can: *word == "can", identity, verb, kind, names });
                 Ok(())
             }
             [first, ..] => Err(format!("expected {}", syntax_of(first))),
         }
     }
 
-    fn add_to_scope(&mut self, names: Names) -> Result<(), String> {
-        self.scope.push(names);
-        let is_full = self.scope.len() > IDENTITY_BINDINGS_MAX;
-        if is_full {
-            Err(format!("a scope can have at most {IDENTITY_BINDINGS_MAX} names"))
-        } else {
-            Ok(())
+    /// Adds a login for a local user, who is given as `HOST:UID`.
+    fn add_user(&mut self, line: usize, name: &str, user: &str) -> Result<(), String> {
+        let syntax = "expected a manager and a user ID, as in host-1:1000";
+        let (host, uid) = user.rsplit_once(':').ok_or(syntax)?;
+        let uid = uid.parse().map_err(|_| syntax)?;
+        self.users.push(UserLine { line, name: parse_identity(name)?, host: host.to_owned(), uid });
+        Ok(())
+    }
+
+    fn add_to_scope(&mut self, pattern: &str) -> Result<(), String> {
+        self.scope.push(stringify_error(Names::parse(pattern))?);
+        if self.scope.len() > IDENTITY_BINDINGS_MAX {
+            return Err(format!("a scope can have at most {IDENTITY_BINDINGS_MAX} names"));
         }
+        Ok(())
     }
 
     fn declare_issuer(&mut self, issuer: Issuer, declaration: Declaration) -> Result<(), String> {
@@ -319,25 +329,21 @@ impl PolicyFile {
     /// tested.
     fn policy(&self) -> Policy {
         let mut policy = Policy::empty();
-        for (fact, Declaration { until, .. }) in &self.facts {
+        for (fact, &Declaration { until, .. }) in &self.facts {
             match fact.clone() {
                 Fact::Identity(name) => {
-                    let id = ObjectId::from_entropy(Default::default());
-                    policy.put_identity(Identity { until: *until, ..Identity::new(id, name) });
+                    // Permissions do not depend on an identity's ID.
+                    policy.put_identity(Identity { until, ..Identity::new(ObjectId::MIN, name) });
                 }
                 Fact::Member { group, member } => {
+                    // Identities sort before memberships, so the member is already there.
                     let identity = policy.identity(member.as_str()).expect("members are declared");
                     let mut identity = Identity::clone(identity);
                     identity.groups.insert(group);
                     policy.put_identity(identity);
                 }
-                Fact::Grant(identity_name, role, names) => {
-                    policy.put_binding(Binding {
-                        identity: identity_name,
-                        role,
-                        names,
-                        until: *until,
-                    });
+                Fact::Grant(identity, role, names) => {
+                    policy.put_binding(Binding { identity, role, names, until });
                 }
                 Fact::Issuer(_) | Fact::Group(_) | Fact::Login(..) => {}
             }
@@ -371,6 +377,11 @@ impl Claim {
             ))
         })
     }
+}
+
+fn split_words(line: &str) -> Vec<&str> {
+    let words = words::split(line, '\'', |c| c.is_ascii_whitespace());
+    words.filter(|word| !word.is_empty()).collect()
 }
 
 fn stringify_error<T>(parsed: Result<T, impl Display>) -> Result<T, String> {
@@ -413,6 +424,25 @@ fn syntax_of(first: &str) -> &'static str {
         "can" | "cannot" => "'can IDENTITY VERB KIND[/NAMES]', or the same with 'cannot'",
         _ => {
             "a line that begins with issuer, identity, group, login, grant, scope, can, cannot or '#'"
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_lines_yield_their_identity_and_expiry() {
+        let time = "2027-06-30T00:00:00Z";
+        for (line, identity, until) in [
+            ("", None, None),
+            ("identity ann", Some("ann"), None),
+            ("identity ann until 2027-06-30T00:00:00Z", Some("ann"), Some(time)),
+            ("grant ann reader 'a b/*' until 2027-06-30T00:00:00Z", None, Some(time)),
+            ("grant until reader *", None, None),
+        ] {
+            assert_eq!(FactLine::parse(line), FactLine { identity, until }, "{line}");
         }
     }
 }

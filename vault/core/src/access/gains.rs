@@ -9,6 +9,8 @@ use super::role::{Kind, Verb};
 use crate::name::SecretName;
 use crate::time::Timestamp;
 
+type Expiries<'a> = BTreeMap<(&'a IdentityName, Verb), Timestamp>;
+
 impl Policy {
     /// Returns the identities that have permissions on `to` which they lack on `from`, or have
     /// there for a shorter time, grouped by those permissions. Suspended identities are treated as
@@ -22,33 +24,42 @@ impl Policy {
         let before = self.expiries(from);
         let after = self.expiries(to);
 
-        let mut gains = BTreeMap::<_, Vec<_>>::new();
+        // The members of these groups are unknown, so each group stands for them.
         let groups = IdentityName::built_in().into_iter().chain(self.provider_groups().cloned());
-        for identity_name in groups.chain(self.identities().map(|identity| identity.name.clone())) {
-            let identity = self.identity(identity_name.as_str());
-            let expiry = |expiries: &BTreeMap<(&IdentityName, Verb), Timestamp>, verb| {
-                let names = identity
-                    .into_iter()
-                    .flat_map(|identity| &identity.groups)
-                    .chain([&identity_name]);
-                let last = names.filter_map(|name| expiries.get(&(name, verb)).copied()).max();
-                last.unwrap_or(now)
-                    .min(identity.map_or(FOREVER, |identity| identity.until))
-                    .max(now)
-            };
+        let identities = self.identities().map(|identity| identity.name.clone());
 
-            let is_gained = |verb: &Verb| expiry(&after, *verb) > expiry(&before, *verb);
-            let verbs: Vec<_> = Verb::ALL.iter().copied().filter(is_gained).collect();
+        let mut gains = BTreeMap::<_, Vec<_>>::new();
+        for name in groups.chain(identities) {
+            let mut verbs = Verb::ALL.to_vec();
+            verbs.retain(|&verb| {
+                self.allowed_until(&after, &name, verb, now)
+                    > self.allowed_until(&before, &name, verb, now)
+            });
             if !verbs.is_empty() {
-                gains.entry(verbs).or_default().push(identity_name);
+                gains.entry(verbs).or_default().push(name);
             }
         }
-
         gains
     }
 
+    /// Returns when `name` loses a verb that it has itself or through a group, or `now` if it does
+    /// not have that verb.
+    fn allowed_until(
+        &self,
+        expiries: &Expiries<'_>,
+        name: &IdentityName,
+        verb: Verb,
+        now: Timestamp,
+    ) -> Timestamp {
+        let identity = self.identity(name.as_str());
+        let holders = identity.into_iter().flat_map(|identity| &identity.groups).chain([name]);
+        let latest = holders.filter_map(|holder| expiries.get(&(holder, verb)).copied()).max();
+        let identity_expiry = identity.map_or(FOREVER, |identity| identity.until);
+        latest.unwrap_or(now).min(identity_expiry).max(now)
+    }
+
     /// Returns the time until which each identity's own bindings allow each verb on a secret.
-    fn expiries(&self, name: &SecretName) -> BTreeMap<(&IdentityName, Verb), Timestamp> {
+    fn expiries(&self, name: &SecretName) -> Expiries<'_> {
         let mut expiries = BTreeMap::new();
         for binding in self.bindings().filter(|binding| binding.names.covers(name.as_str())) {
             for verb in Verb::ALL.iter().filter(|verb| binding.role.allows(**verb, Kind::Secret)) {

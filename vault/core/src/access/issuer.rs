@@ -11,7 +11,7 @@ use coffer_pki::url::HttpsUrl;
 
 use super::jwt_login::reserved_claim;
 use super::names::IssuerName;
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, denied, invalid};
 use crate::limits::{
     ISSUER_CA_BYTES_MAX, ISSUER_FIELD_BYTES_MAX, LOGIN_CLAIMS_MAX, PROGRAM_SESSION_SECS, SESSION_NS,
 };
@@ -193,12 +193,16 @@ impl Issuer {
         self.client.as_ref()?.secret.as_ref()
     }
 
+    pub(super) fn allows_device_flow(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| client.allows_device_flow)
+    }
+
     /// Rejects the device flow unless an admin has turned it on.
     pub fn require_device_flow(&self) -> Result<(), AccessRefusal> {
-        if self.client.as_ref().is_some_and(|client| client.allows_device_flow) {
+        if self.allows_device_flow() {
             return Ok(());
         }
-        Err(RefusalKind::Denied.with_message(format!(
+        Err(denied(format!(
             "the device flow is off for {}. Log in with a browser on this machine or through an SSH tunnel (--oidc-port), or ask an admin to add the issuer with --device-flow",
             self.name
         )))
@@ -214,72 +218,73 @@ impl Issuer {
 
     /// Checks that the issuer's fields are valid and consistent.
     pub fn validate(&self) -> Result<(), AccessRefusal> {
-        let problem = self.find_conflict().map(str::to_owned).or_else(|| self.find_excess());
-        problem.map_or(Ok(()), |problem| Err(RefusalKind::Invalid.with_message(problem)))
+        self.require_consistent()?;
+        self.require_within_limits()
     }
 
-    fn find_conflict(&self) -> Option<&'static str> {
+    /// Rejects settings that are unusable, or that do not apply to this kind of issuer.
+    fn require_consistent(&self) -> Result<(), AccessRefusal> {
         let is_oidc = self.kind == IssuerKind::Oidc;
         let has_program_settings =
             !self.audiences.is_empty() || self.session_secs != PROGRAM_SESSION_SECS;
-        let conflicts = [
-            (self.url.as_str().contains('?'), "an issuer URL must not have a query string"),
-            (
-                !is_oidc && self.client.is_some(),
-                "--client-id and the client's other settings apply only to oidc issuers",
-            ),
-            (
-                is_oidc && self.client.as_ref().is_none_or(|client| client.id.is_empty()),
-                "an oidc issuer needs --client-id",
-            ),
-            (
-                is_oidc && has_program_settings,
-                "--audience and --session-lifetime do not apply to oidc issuers",
-            ),
-            (
-                self.kind != IssuerKind::Jwt && !self.id_claims.is_empty(),
-                "--id-claim applies only to issuers of kind jwt",
-            ),
-            (
-                self.id_claims.iter().any(|claim| reserved_claim(claim).is_some()),
-                "a claim that is always checked, or that differs in every JWT, cannot identify a job",
-            ),
-            (!SESSION_SECS.contains(&self.session_secs), "a session can last from 10s to 12h"),
-        ];
-        conflicts.into_iter().find(|(is_present, _)| *is_present).map(|(_, reason)| reason)
+
+        let problem = if self.url.as_str().contains('?') {
+            "an issuer URL must not have a query string"
+        } else if !is_oidc && self.client.is_some() {
+            "--client-id and the client's other settings apply only to oidc issuers"
+        } else if is_oidc && self.client.as_ref().is_none_or(|client| client.id.is_empty()) {
+            "an oidc issuer needs --client-id"
+        } else if is_oidc && has_program_settings {
+            "--audience and --session-lifetime do not apply to oidc issuers"
+        } else if self.kind != IssuerKind::Jwt && !self.id_claims.is_empty() {
+            "--id-claim applies only to issuers of kind jwt"
+        } else if self.id_claims.iter().any(|claim| reserved_claim(claim).is_some()) {
+            "a claim that is always checked, or that differs in every JWT, cannot identify a job"
+        } else if !SESSION_SECS.contains(&self.session_secs) {
+            "a session can last from 10s to 12h"
+        } else {
+            return Ok(());
+        };
+        Err(invalid(problem))
     }
 
-    fn find_excess(&self) -> Option<String> {
+    fn require_within_limits(&self) -> Result<(), AccessRefusal> {
         let scopes = self.client.as_ref().map_or(&[][..], |client| &client.scopes);
-        let lists = [
-            (self.audiences.len(), AUDIENCES_MAX, "audiences"),
-            (self.id_claims.len(), LOGIN_CLAIMS_MAX, "identifying claims"),
-            (self.required_claims.len(), LIST_MAX, "required claims"),
-            (scopes.len(), LIST_MAX, "scopes"),
-        ];
-        if let Some((_, max, noun)) = lists.into_iter().find(|(count, max, _)| count > max) {
-            return Some(format!("an issuer can have at most {max} {noun}"));
+        for (noun, count, max) in [
+            ("audiences", self.audiences.len(), AUDIENCES_MAX),
+            ("identifying claims", self.id_claims.len(), LOGIN_CLAIMS_MAX),
+            ("required claims", self.required_claims.len(), LIST_MAX),
+            ("scopes", scopes.len(), LIST_MAX),
+        ] {
+            if count > max {
+                return Err(invalid(format!("an issuer can have at most {max} {noun}")));
+            }
         }
 
-        let mut texts = (self.client.iter().flat_map(|client| [&client.id, &client.groups_claim]))
-            .chain(self.required_claims.iter().flat_map(|(name, value)| [name, value]))
-            .chain([scopes, &self.audiences, &self.id_claims].into_iter().flatten());
-        let is_valid = |text: &String| {
-            (1..=ISSUER_FIELD_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control)
-        };
-        if !texts.all(is_valid) {
-            return Some(format!(
-                "each of an issuer's settings must be 1 to {ISSUER_FIELD_BYTES_MAX} bytes of text"
-            ));
+        let client = self.client.iter().flat_map(|client| [&client.id, &client.groups_claim]);
+        let claims = self.required_claims.iter().flat_map(|(name, value)| [name, value]);
+        for text in client.chain(claims).chain(scopes).chain(&self.audiences).chain(&self.id_claims)
+        {
+            if !(1..=ISSUER_FIELD_BYTES_MAX).contains(&text.len())
+                || text.contains(char::is_control)
+            {
+                return Err(invalid(format!(
+                    "each of an issuer's settings must be 1 to {ISSUER_FIELD_BYTES_MAX} bytes of text"
+                )));
+            }
         }
 
-        // The file could also contain a private key.
-        let is_pem = |ca: &String| ca.len() <= ISSUER_CA_BYTES_MAX && pem_to_der(ca).is_ok();
-        (!self.ca.iter().all(is_pem)).then(|| {
-            format!(
+        // Accept only certificates, because the user's file could also contain a private key.
+        if self
+            .ca
+            .as_ref()
+            .is_some_and(|ca| ca.len() > ISSUER_CA_BYTES_MAX || pem_to_der(ca).is_err())
+        {
+            return Err(invalid(format!(
                 "the CA must contain only PEM certificates and be at most {ISSUER_CA_BYTES_MAX} bytes"
-            )
-        })
+            )));
+        }
+        Ok(())
     }
 }
 

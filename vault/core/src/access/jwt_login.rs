@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::issuer::{Issuer, IssuerKind};
 use super::names::{IssuerName, IssuerNameError};
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, invalid};
 use crate::limits::{CLAIM_BYTES_MAX, LOGIN_CLAIMS_MAX};
 
 /// Claims that permanently identify a repository, project or subject. Logins are looked up by
@@ -153,83 +153,79 @@ impl JwtLogin {
     /// Rejects a login whose claims would admit more callers than the user probably intends. The
     /// rules depend on the issuer.
     pub(super) fn require_safe(&self, issuer: &Issuer) -> Result<(), AccessRefusal> {
-        if let Some(name) = issuer.id_claims.iter().find(|name| self.claim(name).is_none()) {
-            return Err(RefusalKind::Invalid.with_message(format!(
+        if let Some(name) = issuer.id_claims.iter().find(|name| !self.has_claim(name)) {
+            return Err(invalid(format!(
                 "a login from {} needs {name}=VALUE, because that claim identifies its jobs",
                 issuer.name
             )));
         }
-        let rules = self.rules(issuer).into_iter();
-        let violation = rules.filter(|(is_met, _)| !is_met).map(|(_, reason)| reason).next();
-        violation.map_or(Ok(()), |reason| Err(RefusalKind::Invalid.with_message(reason)))
+
+        let problem = match issuer.kind {
+            IssuerKind::GitHub => return self.require_safe_for_github(),
+            IssuerKind::GitLab => return self.require_safe_for_gitlab(),
+            IssuerKind::Kubernetes if !self.claim_starts_with("sub", "system:serviceaccount:") => {
+                "a login from Kubernetes needs sub=system:serviceaccount:NAMESPACE:NAME"
+            }
+            IssuerKind::Jwt if !self.has_claim("sub") && issuer.id_claims.is_empty() => {
+                "a login from this issuer needs sub=SUBJECT. If other claims identify its jobs, name them with 'coffer access issuer add --id-claim'"
+            }
+            IssuerKind::Oidc if !self.has_claim("sub") || self.claims.len() != 1 => {
+                "an OIDC login must use only sub=SUBJECT, because names and email addresses can be reassigned"
+            }
+            IssuerKind::Oidc if self.is_renewable => "only a program's login can be renewable",
+            IssuerKind::Kubernetes | IssuerKind::Jwt | IssuerKind::Oidc => return Ok(()),
+        };
+        Err(invalid(problem))
     }
 
-    fn rules(&self, issuer: &Issuer) -> Vec<(bool, &'static str)> {
-        let value = |name: &str| self.claim(name);
-        let has = |name| value(name).is_some();
-        let is_true = |name| value(name) == Some("true");
-        let is_number = |name| value(name).is_some_and(|id| id.parse::<u64>().is_ok());
-        let is_whole_ref = |name| value(name).is_none_or(|path| path.starts_with("refs/"));
+    fn require_safe_for_github(&self) -> Result<(), AccessRefusal> {
+        let has_environment = self.has_claim("environment");
+        let has_ref_and_event = self.has_claim("ref") && self.has_claim("event_name");
 
-        match issuer.kind {
-            IssuerKind::GitHub => vec![
-                (
-                    is_number("repository_id"),
-                    "a login from GitHub needs repository_id=NUMBER, because someone else can take over a name. To find it, run: gh api repos/OWNER/REPO --jq .id",
-                ),
-                (
-                    !has("sub"),
-                    "leave out 'sub': GitHub uses several formats for it, and owners can change it",
-                ),
-                (
-                    has("environment") || has("ref") && has("event_name"),
-                    "a login from GitHub needs environment=NAME, or both ref=refs/heads/BRANCH and event_name=push: otherwise other branches, or pull requests, could log in",
-                ),
-                (
-                    is_whole_ref("ref"),
-                    "GitHub sends the full ref: write ref=refs/heads/BRANCH or ref=refs/tags/TAG",
-                ),
-                (
-                    has("environment")
-                        || value("event_name")
-                            .is_none_or(|event| !event.starts_with("pull_request")),
-                    "anyone who opens a pull request could log in with these claims: use an environment with required reviewers, or event_name=push",
-                ),
-            ],
-            IssuerKind::GitLab => vec![
-                (
-                    is_number("project_id"),
-                    "a login from GitLab needs project_id=NUMBER, because someone else can take over a path. Find the ID under Settings > General",
-                ),
-                (
-                    is_true("ref_protected"),
-                    "a login from GitLab needs ref_protected=true: otherwise anyone who can push a branch could log in",
-                ),
-                (
-                    has("ref_path") || has("environment") && is_true("environment_protected"),
-                    "a login from GitLab needs ref_path=refs/heads/BRANCH, or both environment=NAME and environment_protected=true",
-                ),
-                (
-                    is_whole_ref("ref_path"),
-                    "GitLab sends the full path: write ref_path=refs/heads/BRANCH or ref_path=refs/tags/TAG",
-                ),
-            ],
-            IssuerKind::Kubernetes => vec![(
-                value("sub").is_some_and(|sub| sub.starts_with("system:serviceaccount:")),
-                "a login from Kubernetes needs sub=system:serviceaccount:NAMESPACE:NAME",
-            )],
-            IssuerKind::Jwt => vec![(
-                has("sub") || !issuer.id_claims.is_empty(),
-                "a login from this issuer needs sub=SUBJECT. If other claims identify its jobs, name them with 'coffer access issuer add --id-claim'",
-            )],
-            IssuerKind::Oidc => vec![
-                (
-                    has("sub") && self.claims.len() == 1,
-                    "an OIDC login must use only sub=SUBJECT, because names and email addresses can be reassigned",
-                ),
-                (!self.is_renewable, "only a program's login can be renewable"),
-            ],
-        }
+        let problem = if !self.has_numeric_claim("repository_id") {
+            "a login from GitHub needs repository_id=NUMBER, because someone else can take over a name. To find it, run: gh api repos/OWNER/REPO --jq .id"
+        } else if self.has_claim("sub") {
+            "leave out 'sub': GitHub uses several formats for it, and owners can change it"
+        } else if !has_environment && !has_ref_and_event {
+            "a login from GitHub needs environment=NAME, or both ref=refs/heads/BRANCH and event_name=push: otherwise other branches, or pull requests, could log in"
+        } else if self.has_claim("ref") && !self.claim_starts_with("ref", "refs/") {
+            "GitHub sends the full ref: write ref=refs/heads/BRANCH or ref=refs/tags/TAG"
+        } else if !has_environment && self.claim_starts_with("event_name", "pull_request") {
+            "anyone who opens a pull request could log in with these claims: use an environment with required reviewers, or event_name=push"
+        } else {
+            return Ok(());
+        };
+        Err(invalid(problem))
+    }
+
+    fn require_safe_for_gitlab(&self) -> Result<(), AccessRefusal> {
+        let has_protected_environment =
+            self.has_claim("environment") && self.claim("environment_protected") == Some("true");
+
+        let problem = if !self.has_numeric_claim("project_id") {
+            "a login from GitLab needs project_id=NUMBER, because someone else can take over a path. Find the ID under Settings > General"
+        } else if self.claim("ref_protected") != Some("true") {
+            "a login from GitLab needs ref_protected=true: otherwise anyone who can push a branch could log in"
+        } else if !self.has_claim("ref_path") && !has_protected_environment {
+            "a login from GitLab needs ref_path=refs/heads/BRANCH, or both environment=NAME and environment_protected=true"
+        } else if self.has_claim("ref_path") && !self.claim_starts_with("ref_path", "refs/") {
+            "GitLab sends the full path: write ref_path=refs/heads/BRANCH or ref_path=refs/tags/TAG"
+        } else {
+            return Ok(());
+        };
+        Err(invalid(problem))
+    }
+
+    fn has_claim(&self, name: &str) -> bool {
+        self.claim(name).is_some()
+    }
+
+    fn has_numeric_claim(&self, name: &str) -> bool {
+        self.claim(name).is_some_and(|value| value.parse::<u64>().is_ok())
+    }
+
+    fn claim_starts_with(&self, name: &str, prefix: &str) -> bool {
+        self.claim(name).is_some_and(|value| value.starts_with(prefix))
     }
 }
 

@@ -11,7 +11,7 @@ use coffer_pki::public::KeyDigest;
 use super::identity::{Binding, FOREVER, Identity, Login, Session, SessionOrigin};
 use super::names::{IdentityName, Names, SOCKET_GROUP, TLS_CA_GROUP};
 use super::policy::{Credential, Policy};
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, RefusalKind, denied};
 use super::role::{Kind, Role, Verb};
 use crate::id::ObjectId;
 #[cfg(any(test, feature = "planted"))]
@@ -63,6 +63,11 @@ impl RequiredPermission {
         Self { action: Some(action), ..self }
     }
 
+    /// Requires the caller to keep the permission until the given time.
+    pub(super) fn lasting_until(self, until: Timestamp) -> Self {
+        Self { until, ..self }
+    }
+
     /// Returns the permission required to grant a binding. Only admins have this right. No further
     /// check is needed, because the admin role includes the permissions of every other role.
     pub fn to_grant(binding: &Binding) -> Self {
@@ -70,10 +75,7 @@ impl RequiredPermission {
         if planted::on(Bug::GrantOutlivesGranter) {
             return Self::new(Verb::Write, Kind::Access, binding.names.as_str());
         }
-        Self {
-            until: binding.until,
-            ..Self::new(Verb::Write, Kind::Access, binding.names.as_str())
-        }
+        Self::new(Verb::Write, Kind::Access, binding.names.as_str()).lasting_until(binding.until)
     }
 }
 
@@ -102,6 +104,11 @@ impl Binding {
             }
         };
         covers_name() && self.role.allows(verb, kind)
+    }
+
+    /// Like `allows`, for the action that a requirement describes.
+    pub(super) fn meets(&self, required: &RequiredPermission) -> bool {
+        self.allows(required.verb, required.kind, &required.name)
     }
 }
 
@@ -219,7 +226,7 @@ impl Permissions {
         let identity_expiry = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
         let mut candidates =
             self.bindings().filter(|binding| binding.until.min(identity_expiry) >= required.until);
-        candidates.find(|binding| binding.allows(required.verb, required.kind, &required.name))
+        candidates.find(|binding| binding.meets(required))
     }
 
     /// Returns whether the caller may perform an action on the named object.
@@ -269,14 +276,11 @@ impl Permissions {
         else {
             return Ok(());
         };
-        if self
-            .identity()
-            .and_then(|identity| identity.token(*digest))
-            .is_some_and(|token| token.allows(address))
-        {
+        let token = self.identity().and_then(|identity| identity.token(*digest));
+        if token.is_some_and(|token| token.allows(address)) {
             return Ok(());
         }
-        Err(RefusalKind::Denied.with_message(format!("this login may not be used from {address}")))
+        Err(denied(format!("this login may not be used from {address}")))
     }
 
     /// Checks that the caller has a permission. The error names the missing permission without
@@ -285,31 +289,47 @@ impl Permissions {
         if self.is_root || self.binding_for(required).is_some() {
             return Ok(());
         }
+
+        // If the login has ended, that is the real cause.
         self.require_login()?;
 
-        let RequiredPermission { verb, kind, name, id, action, .. } = required;
-        let caller = self.describe_caller();
-        if let Some(action) = action {
-            return Err(RefusalKind::Denied.with_message(format!("{caller} may not {action}")));
+        if let Some(action) = required.action {
+            return Err(denied(format!("{} may not {action}", self.describe_caller())));
         }
-        if let Some(id) = id.filter(|_| !self.may(Verb::See, *kind, name)) {
-            return Err(self.not_found(*kind, id.as_str()));
+        // The explanation names the object, which a caller who only knows its ID must not learn.
+        if let Some(id) = required.id
+            && !self.may(Verb::See, required.kind, &required.name)
+        {
+            return Err(self.not_found(required.kind, id.as_str()));
+        }
+        Err(denied(self.explain_denial(required)))
+    }
+
+    /// Says which permission the caller lacks, and what it can do about that.
+    fn explain_denial(&self, required: &RequiredPermission) -> String {
+        let RequiredPermission { verb, kind, name, .. } = required;
+        let caller = self.describe_caller();
+
+        // The caller has the permission now, but not for as long as is required.
+        if self.may(*verb, *kind, name) {
+            let expiry = self.expiry_of(required).to_second();
+            return format!(
+                "{caller} may {required} only until {expiry}, and cannot grant anything that lasts longer"
+            );
         }
 
-        Err(RefusalKind::Denied.with_message(if self.may(*verb, *kind, name) {
-            let expiry = self.expiry_of(required).to_second();
-            format!(
-                "{caller} may {required} only until {expiry}, and cannot grant anything that lasts longer"
-            )
-        } else if (*kind, &**name) == (Kind::Access, "*") && self.binding_for_some(*verb, *kind).is_some() {
-            format!(
+        let needs_all_access = *kind == Kind::Access && &**name == "*";
+        if needs_all_access && self.binding_for_some(*verb, *kind).is_some() {
+            return format!(
                 "{caller} may {verb} access only for some names. Only root or an admin over '*' can manage identities, groups and bindings over '*'"
-            )
-        } else {
-            let names = if kind.has_names() { name } else { "*" };
-            let request_hint = self.request_hint_for(*verb, *kind, names);
-            format!("{caller} may not {required}. To see who can help: coffer can-i {required} --explain{request_hint}")
-        }))
+            );
+        }
+
+        let names = if kind.has_names() { name } else { "*" };
+        let request_hint = self.request_hint_for(*verb, *kind, names);
+        format!(
+            "{caller} may not {required}. To see who can help: coffer can-i {required} --explain{request_hint}"
+        )
     }
 
     /// Checks that the caller may perform an action on at least one object of this kind.
@@ -322,9 +342,13 @@ impl Permissions {
         }
         self.require_login()?;
         let caller = self.describe_caller();
-        Err(RefusalKind::Denied.with_message(match (verb, kind) {
-            (Verb::See, Kind::Access) => format!("{caller} may not view identities and their permissions. To view your own permissions, run: coffer whoami"),
-            (_, Kind::Access) => format!("{caller} may not change permissions. Ask root or an admin"),
+        Err(denied(match (verb, kind) {
+            (Verb::See, Kind::Access) => format!(
+                "{caller} may not view identities and their permissions. To view your own permissions, run: coffer whoami"
+            ),
+            (_, Kind::Access) => {
+                format!("{caller} may not change permissions. Ask root or an admin")
+            }
             _ => format!(
                 "{caller} may not {verb} any {kind}{}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",
                 if kind == Kind::Service { " or volume" } else { "" },
@@ -357,9 +381,7 @@ impl Permissions {
     }
 
     fn expiry_of(&self, required: &RequiredPermission) -> Timestamp {
-        let bindings = self
-            .bindings()
-            .filter(|binding| binding.allows(required.verb, required.kind, &required.name));
+        let bindings = self.bindings().filter(|binding| binding.meets(required));
         let expiry = bindings.map(|binding| binding.until).max().unwrap_or(self.now);
         self.identity.as_ref().map_or(expiry, |identity| identity.until.min(expiry))
     }
@@ -377,7 +399,7 @@ impl Identity {
     /// Returns the error for an identity that is suspended or has expired.
     pub(super) fn inactive_error(&self) -> AccessRefusal {
         let name = &self.name;
-        RefusalKind::Denied.with_message(if self.is_suspended {
+        denied(if self.is_suspended {
             format!("{name} is suspended. An admin can undo that: coffer access resume {name}")
         } else {
             format!("access for {name} expired at {}", self.until.to_second())

@@ -189,6 +189,14 @@ impl Policy {
         self.bindings.keys().filter(|name| name.issuer().is_some())
     }
 
+    /// Returns those of an issuer's groups that have bindings.
+    pub(super) fn groups_of_issuer(
+        &self,
+        issuer: &IssuerName,
+    ) -> impl Iterator<Item = &IdentityName> {
+        self.provider_groups().filter(move |group| group.issuer() == Some(issuer.as_str()))
+    }
+
     /// Returns all identities, ordered by name.
     pub fn identities(&self) -> impl ExactSizeIterator<Item = &Arc<Identity>> {
         self.identities.values()
@@ -210,6 +218,12 @@ impl Policy {
             return IssuerName::parse(issuer).is_ok_and(|issuer| self.is_for_people(&issuer));
         }
         name.is_built_in() || self.has_group(name) || self.identities.contains_key(name)
+    }
+
+    /// Returns whether a new identity or group could take this name. It cannot take one that has
+    /// the form of an OIDC provider's group.
+    pub(super) fn is_free_name(&self, name: &IdentityName) -> bool {
+        !self.has_name(name) && name.issuer().is_none()
     }
 
     /// Returns `name` if an identity or a group has it, and an error otherwise.
@@ -330,6 +344,7 @@ impl Policy {
 
     /// Passes the expiry of each credential, binding and request through `map`.
     pub(crate) fn map_expiries(&mut self, map: &mut ExpiryMap<'_>) {
+        // Iterate over a clone, which is cheap, so that the policy can change meanwhile.
         let before = self.clone();
 
         for identity in before.identities() {
@@ -358,9 +373,8 @@ impl Policy {
         }
 
         for binding in before.bindings() {
-            let Binding { identity: identity_name, role, names, .. } = binding;
-            let until =
-                map(binding.until, format_args!("{identity_name} as {role} over '{names}'"));
+            let Binding { identity, role, names, .. } = binding;
+            let until = map(binding.until, format_args!("{identity} as {role} over '{names}'"));
             if until != binding.until {
                 self.put_binding(Binding { until, ..binding.clone() });
             }

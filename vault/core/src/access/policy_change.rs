@@ -12,13 +12,13 @@ use super::identity::{
     Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, SessionOrigin,
 };
 use super::issuer::Issuer;
-use super::names::{IdentityName, IssuerName};
+use super::names::{IdentityName, IssuerName, Names};
 use super::permissions::RequiredPermission;
 use super::policy::{Credential, Policy};
 use super::program_sessions::ProgramSessions;
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, RefusalKind, invalid};
 use super::request::RequestChange;
-use super::role::{Kind, Verb};
+use super::role::{Kind, Role, Verb};
 use super::token::{Token, TokenDigest};
 use super::trust::JwtEntry;
 use crate::id::ObjectId;
@@ -118,6 +118,19 @@ impl IdentityChange {
             keeps_acme_keys: false,
         }
     }
+
+    /// Returns the invitation, login and token that the change adds.
+    pub(super) fn new_credentials(&self) -> Vec<Credential> {
+        let invitation = self.invite.map(Credential::Invitation);
+        let login = self.add_login.clone().map(Credential::Login);
+        let token = self.add_token.as_ref().map(|token| Credential::Token(token.digest));
+        invitation.into_iter().chain(login).chain(token).collect()
+    }
+
+    /// Returns whether the change makes an identity expire later.
+    pub(super) fn extends(&self, identity: &Identity) -> bool {
+        self.until.is_some_and(|until| until > identity.until)
+    }
 }
 
 impl Policy {
@@ -130,70 +143,24 @@ impl Policy {
         step: &PolicyChange,
         now: Timestamp,
     ) -> Vec<RequiredPermission> {
-        let manage_all = RequiredPermission::on_all(Verb::Write, Kind::Access);
-        let manage_until = |until| RequiredPermission {
-            until,
-            ..RequiredPermission::on_all(Verb::Write, Kind::Access)
-        };
-        let grants_of = |identity_name: &IdentityName| {
-            let bindings = self.bindings_of(identity_name.as_str()).iter();
-            bindings.filter(|binding| now < binding.until).map(RequiredPermission::to_grant)
-        };
-
         match step {
-            PolicyChange::Grant(binding) => {
-                let reserved_slot = manage_all.with_action("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
-                let is_full = self.is_nearly_full(binding, now);
-                // Granting a role to an OIDC provider's group also lets its members log in, so it
-                // requires an admin over `*`.
-                let provider_login = binding.identity.issuer().map(|_| manage_until(binding.until).with_action("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
-                [RequiredPermission::to_grant(binding)]
-                    .into_iter()
-                    .chain(is_full.then_some(reserved_slot))
-                    .chain(provider_login)
-                    .collect()
-            }
+            PolicyChange::Grant(binding) => self.permissions_to_grant(binding, now),
             PolicyChange::Revoke(binding) => {
                 vec![RequiredPermission::new(Verb::Write, Kind::Access, binding.names.as_str())]
             }
-            PolicyChange::Identity(change) => {
-                let existing = self.identity(change.name.as_str());
-                let is_longer = change
-                    .until
-                    .zip(existing)
-                    .is_some_and(|(until, identity)| until > identity.until);
-                let enables_login = change.invite.is_some()
-                    || change.add_login.is_some()
-                    || change.add_token.is_some()
-                    || change.is_suspended == Some(false)
-                    || is_longer;
-
-                let identities = existing
-                    .iter()
-                    .flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
-                let delegated = identities.filter(|_| enables_login).flat_map(grants_of);
-
-                // The caller must remain an admin for the token's whole lifetime, because tokens do
-                // not appear in policy files and gain any permissions that their identity is
-                // granted later.
-                let token = change.add_token.iter().map(|token| manage_until(token.until));
-                let delegated = delegated
-                    .chain(change.grant.iter().map(RequiredPermission::to_grant))
-                    .chain(token);
-                [manage_all].into_iter().chain(delegated).collect()
+            PolicyChange::Identity(change) => self.permissions_to_change_identity(change, now),
+            PolicyChange::Group { name, add, .. } if !add.is_empty() => {
+                [manage_all()].into_iter().chain(self.permissions_to_act_as(name, now)).collect()
             }
-            PolicyChange::Group { name, add, .. } => [manage_all]
-                .into_iter()
-                .chain(grants_of(name).filter(|_| !add.is_empty()))
-                .collect(),
-            PolicyChange::Remove(_) => vec![manage_all],
+            PolicyChange::Group { .. } | PolicyChange::Remove(_) => vec![manage_all()],
             // Require an admin role that never expires, because anyone who controls an issuer's
             // keys can log in as any of its current or future users.
             PolicyChange::SetIssuer(_) => {
-                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster), manage_until(FOREVER)]
+                let change_cluster = RequiredPermission::on_all(Verb::Write, Kind::Cluster);
+                vec![change_cluster, manage_all().lasting_until(FOREVER)]
             }
             PolicyChange::RemoveIssuer { .. } => {
-                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster), manage_all]
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster), manage_all()]
             }
             PolicyChange::Request(step) => self.permissions_for_request(step, now),
             PolicyChange::Apply(batch) => self.permissions_for_batch(batch, now),
@@ -204,6 +171,56 @@ impl Policy {
             | PolicyChange::JwtLogin(_)
             | PolicyChange::TokenLogin { .. } => Vec::new(),
         }
+    }
+
+    fn permissions_to_grant(&self, binding: &Binding, now: Timestamp) -> Vec<RequiredPermission> {
+        let mut required = vec![RequiredPermission::to_grant(binding)];
+        if self.is_nearly_full(binding, now) {
+            let action = "add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'";
+            required.push(manage_all().with_action(action));
+        }
+        if binding.identity.issuer().is_some() {
+            let action = "grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it";
+            required.push(manage_all().lasting_until(binding.until).with_action(action));
+        }
+        required
+    }
+
+    fn permissions_to_change_identity(
+        &self,
+        change: &IdentityChange,
+        now: Timestamp,
+    ) -> Vec<RequiredPermission> {
+        let mut required = vec![manage_all()];
+
+        let enables_login =
+            !change.new_credentials().is_empty() || change.is_suspended == Some(false);
+        if let Some(identity) = self.identity(change.name.as_str())
+            && (enables_login || change.extends(identity))
+        {
+            for name in [&identity.name].into_iter().chain(&identity.groups) {
+                required.extend(self.permissions_to_act_as(name, now));
+            }
+        }
+
+        required.extend(change.grant.as_ref().map(RequiredPermission::to_grant));
+
+        // The caller must remain an admin for the token's whole lifetime, because tokens do not
+        // appear in policy files and gain any permissions that their identity is granted later.
+        if let Some(token) = &change.add_token {
+            required.push(manage_all().lasting_until(token.until));
+        }
+        required
+    }
+
+    /// Returns the permissions to grant each unexpired binding of an identity or a group.
+    fn permissions_to_act_as(
+        &self,
+        name: &IdentityName,
+        now: Timestamp,
+    ) -> Vec<RequiredPermission> {
+        let bindings = self.bindings_of(name.as_str()).iter().filter(|binding| now < binding.until);
+        bindings.map(RequiredPermission::to_grant).collect()
     }
 
     /// Returns whether a change takes access away and gives none, so that it can succeed only once.
@@ -263,69 +280,64 @@ impl Policy {
         Ok(next)
     }
 
+    /// Adds a binding, or replaces the expiry of an equal one.
     pub(super) fn grant(&mut self, binding: &Binding, now: Timestamp) -> Result<(), AccessRefusal> {
-        let identity = self.require_name(&binding.identity)?;
+        let name = self.require_name(&binding.identity)?;
         if binding.until <= now {
-            return Err(
-                RefusalKind::Invalid.with_message("a binding's expiry must be in the future")
-            );
+            return Err(invalid("a binding's expiry must be in the future"));
         }
 
-        let count = self.bindings_of(identity.as_str()).len();
-        let dropped_by = self.expiry_cutoff(now, count, IDENTITY_BINDINGS_MAX);
-        self.retain_bindings(identity, |other| {
-            dropped_by < other.until && !other.eq_ignoring_expiry(binding)
+        // Neither expired bindings nor the one being replaced may count toward the limits.
+        let count = self.bindings_of(name.as_str()).len();
+        let cutoff = self.expiry_cutoff(now, count, IDENTITY_BINDINGS_MAX);
+        self.retain_bindings(name, |other| {
+            cutoff < other.until && !other.eq_ignoring_expiry(binding)
         });
-
         if self.binding_count() >= BINDINGS_MAX {
-            let expired = self
-                .bindings()
-                .filter(|binding| binding.until <= now)
-                .map(|binding| binding.identity.clone());
-            for identity in expired.collect::<Vec<_>>() {
-                self.retain_bindings(&identity, |binding| now < binding.until);
-            }
+            self.drop_expired_bindings(now);
         }
 
-        let identity_count = self.bindings_of(identity.as_str()).len();
-        AccessRefusal::require_capacity(
-            identity_count,
-            IDENTITY_BINDINGS_MAX,
-            "bindings per identity or group",
-        )?;
+        let count = self.bindings_of(name.as_str()).len();
+        let noun = "bindings per identity or group";
+        AccessRefusal::require_capacity(count, IDENTITY_BINDINGS_MAX, noun)?;
         AccessRefusal::require_capacity(self.binding_count(), BINDINGS_MAX, "bindings")?;
 
         self.put_binding(binding.clone());
         Ok(())
     }
 
+    fn drop_expired_bindings(&mut self, now: Timestamp) {
+        let expired = self.bindings().filter(|binding| binding.until <= now);
+        for name in expired.map(|binding| binding.identity.clone()).collect::<Vec<_>>() {
+            self.retain_bindings(&name, |binding| now < binding.until);
+        }
+    }
+
+    /// Removes a binding, whatever its expiry.
     fn revoke(&mut self, binding: &Binding) -> Result<(), AccessRefusal> {
-        let Binding { identity: identity_name, role, names, .. } = binding;
-        if !self
-            .bindings_of(identity_name.as_str())
-            .iter()
-            .any(|other| other.eq_ignoring_expiry(binding))
-        {
-            let mut groups = self
-                .identity(identity_name.as_str())
-                .into_iter()
-                .flat_map(|identity| &identity.groups);
-            let is_bound = |group: &&IdentityName| {
-                self.bindings_of(group.as_str())
-                    .iter()
-                    .any(|other| (other.role, &other.names) == (*role, names))
-            };
-            let hint = groups.find(is_bound).map_or_else(
-                || ". See: coffer access ls".to_owned(),
-                |group| format!(", but the group {group} does. To remove {identity_name} from it, run: coffer access group rm {group} {identity_name}"),
-            );
-            return Err(RefusalKind::NotFound.with_message(format!(
-                "{identity_name} has no direct binding for the {role} role over '{names}'{hint}"
-            )));
+        let Binding { identity: name, role, names, .. } = binding;
+        if self.has_binding(name, *role, names) {
+            self.retain_bindings(name, |other| !other.eq_ignoring_expiry(binding));
+            return Ok(());
         }
 
-        self.retain_bindings(identity_name, |other| !other.eq_ignoring_expiry(binding));
-        Ok(())
+        // The user may be trying to revoke access that comes from a group.
+        let identity = self.identity(name.as_str());
+        let mut groups = identity.into_iter().flat_map(|identity| &identity.groups);
+        let hint = match groups.find(|group| self.has_binding(group, *role, names)) {
+            Some(group) => format!(
+                ", but the group {group} does. To remove {name} from it, run: coffer access group rm {group} {name}"
+            ),
+            None => ". See: coffer access ls".to_owned(),
+        };
+        Err(RefusalKind::NotFound.with_message(format!(
+            "{name} has no direct binding for the {role} role over '{names}'{hint}"
+        )))
+    }
+
+    fn has_binding(&self, holder: &IdentityName, role: Role, names: &Names) -> bool {
+        let bindings = self.bindings_of(holder.as_str());
+        bindings.iter().any(|binding| binding.role == role && binding.names == *names)
     }
 
     pub(super) fn change_identity(
@@ -334,45 +346,52 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         let IdentityChange { name, id, invite, grant, is_suspended, until, .. } = change;
-        let adds_credential =
-            invite.is_some() || change.add_login.is_some() || change.add_token.is_some();
-        let had_logins = is_suspended.is_some_and(|block| self.block_former_logins(name, block));
+        let adds_credential = !change.new_credentials().is_empty();
 
+        // Suspending or resuming also applies to the logins that the name no longer has. That is
+        // all there is to do if the identity itself has been removed.
+        let has_former_logins = match is_suspended {
+            Some(is_blocked) => self.block_former_logins(name, *is_blocked),
+            None => false,
+        };
         let mut identity = match self.identity(name.as_str()) {
             Some(existing) => Identity::clone(existing),
-            None if had_logins && !adds_credential => return Ok(()),
+            None if has_former_logins && !adds_credential => return Ok(()),
             None if self.has_name(name) => return Err(wrong_name_kind(name, "an identity")),
-            None if !adds_credential || name.issuer().is_some() => {
-                return Err(AccessRefusal::unknown_name(name));
-            }
-            None => {
-                AccessRefusal::require_capacity(
-                    self.identities().len(),
-                    IDENTITIES_MAX,
-                    "identities",
-                )?;
-                Identity::new(*id, name.clone())
-            }
+            None if adds_credential && self.is_free_name(name) => self.new_identity(*id, name)?,
+            None => return Err(AccessRefusal::unknown_name(name)),
         };
+
         identity.until = until.unwrap_or(identity.until);
         identity.is_suspended = is_suspended.unwrap_or(identity.is_suspended);
         if identity.is_suspended {
-            (identity.sessions, identity.invitation) = (Vec::new(), None);
+            identity.sessions.clear();
+            identity.invitation = None;
             self.programs.remove_matching(name, |_| true);
         }
+
         self.change_logins(&mut identity, change, now)?;
         if let Some(code) = invite {
             if !identity.is_active(now) {
-                return Err(AccessRefusal {
-                    kind: RefusalKind::Invalid,
-                    ..identity.inactive_error()
-                });
+                return Err(invalid(identity.inactive_error()));
             }
             identity.invitation = Some(Invitation { code: *code, until: now.plus(INVITATION_NS) });
         }
         self.require_no_person_with_token(&identity)?;
         self.put_identity(identity);
+
+        // A binding needs an existing identity, so it comes last.
         grant.as_ref().map_or(Ok(()), |binding| self.grant(binding, now))
+    }
+
+    /// Returns a new identity if there is room for it. The caller must store it.
+    pub(super) fn new_identity(
+        &self,
+        id: ObjectId,
+        name: &IdentityName,
+    ) -> Result<Identity, AccessRefusal> {
+        AccessRefusal::require_capacity(self.identities().len(), IDENTITIES_MAX, "identities")?;
+        Ok(Identity::new(id, name.clone()))
     }
 
     fn change_logins(
@@ -402,6 +421,7 @@ impl Policy {
         add_token.iter().try_for_each(|token| self.add_token(identity, token, now))
     }
 
+    /// Gives `identity` a login, unless it already has it. The caller must store the identity.
     pub(super) fn add_login(
         &mut self,
         identity: &mut Identity,
@@ -412,15 +432,16 @@ impl Policy {
             // With both, removing one would seem to succeed and leave the access in place.
             let counterpart = Login::Jwt(login.counterpart());
             if identity.logins.contains(&counterpart) {
-                return Err(RefusalKind::Invalid.with_message(format!(
+                return Err(invalid(format!(
                     "{0} has this login with another setting for renewals. Remove it first, which ends its sessions: coffer access update {0} --rm-login '{counterpart}'",
                     identity.name
                 )));
             }
         }
+
         match self.owner(&Credential::Login(login.clone())) {
             Some(owner) if owner.name == identity.name => Ok(()),
-            Some(_) => Err(RefusalKind::Invalid.with_message(format!(
+            Some(_) => Err(invalid(format!(
                 "{login} already belongs to another identity: use a different key, user or claim"
             ))),
             None => {
@@ -433,6 +454,7 @@ impl Policy {
         }
     }
 
+    /// Removes and then adds members. Adding the first one creates the group.
     fn change_group(
         &mut self,
         name: &IdentityName,
@@ -440,7 +462,7 @@ impl Policy {
         remove: &[IdentityName],
     ) -> Result<(), AccessRefusal> {
         if !self.has_group(name) {
-            if self.has_name(name) || name.issuer().is_some() || add.is_empty() {
+            if add.is_empty() || !self.is_free_name(name) {
                 return Err(wrong_name_kind(name, "a group whose members can be changed"));
             }
             AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
@@ -475,16 +497,16 @@ impl Policy {
         }
     }
 
+    /// Removes an identity or a group, with its bindings, sessions and memberships.
     fn remove(&mut self, name: &IdentityName) -> Result<(), AccessRefusal> {
         if name.is_built_in() {
-            return Err(RefusalKind::Invalid.with_message(format!(
+            return Err(invalid(format!(
                 "{name} is built in. Revoke its permissions instead: coffer access revoke {name} ROLE NAMES"
             )));
         }
         if !self.has_name(name) {
-            return Err(
-                RefusalKind::NotFound.with_message(format!("there is no identity or group {name}"))
-            );
+            let message = format!("there is no identity or group {name}");
+            return Err(RefusalKind::NotFound.with_message(message));
         }
 
         self.retain_bindings(name, |_| false);
@@ -586,13 +608,11 @@ impl Policy {
     }
 
     pub(super) fn require_new_key(&self, key: &KeyDigest) -> Result<(), AccessRefusal> {
-        let reused_key = || {
-            RefusalKind::Invalid
-                .with_message("this key was already used for a session: generate a new one")
-        };
         // Reusing the key of a revoked session would revive its children.
-        let is_used = self.session(key).is_some() || self.programs.has_children(key);
-        if is_used { Err(reused_key()) } else { Ok(()) }
+        if self.session(key).is_some() || self.programs.has_children(key) {
+            return Err(invalid("this key was already used for a session: generate a new one"));
+        }
+        Ok(())
     }
 
     fn log_out(&mut self, key: &KeyDigest, now: Timestamp) -> Result<(), AccessRefusal> {
@@ -628,6 +648,11 @@ impl Policy {
     }
 }
 
+/// Returns the permission of an admin over `*`.
+fn manage_all() -> RequiredPermission {
+    RequiredPermission::on_all(Verb::Write, Kind::Access)
+}
+
 /// Returns whether a session must stay in the policy. An expired session is kept for as long as its
 /// login request could be replayed, so that the replay is rejected.
 fn should_retain_session(session: &Session, now: Timestamp) -> bool {
@@ -635,7 +660,7 @@ fn should_retain_session(session: &Session, now: Timestamp) -> bool {
 }
 
 fn wrong_name_kind(name: &IdentityName, expected: &str) -> AccessRefusal {
-    RefusalKind::Invalid.with_message(format!("{name} is not {expected}"))
+    invalid(format!("{name} is not {expected}"))
 }
 
 /// Formats the change for the audit log.
@@ -655,11 +680,11 @@ impl fmt::Display for PolicyChange {
             Self::Remove(name) => write!(f, "remove {name}"),
             Self::Request(step) => step.fmt(f),
             Self::Apply(batch) => batch.fmt(f),
-            Self::Login { code: Some(_), .. } => f.write_str("login by invitation"),
             Self::Session(change) => change.fmt(f),
             Self::Logout(_) => f.write_str("logout"),
             Self::SetIssuer(issuer) => issuer.fmt(f),
             Self::RemoveIssuer { name, .. } => write!(f, "remove issuer {name}"),
+            Self::Login { code: Some(_), .. } => f.write_str("login by invitation"),
             Self::JwtLogin(entry) if entry.code.is_some() => f.write_str("login by invitation"),
             Self::Login { code: None, .. } | Self::JwtLogin(_) | Self::TokenLogin { .. } => {
                 f.write_str("login")
@@ -668,8 +693,10 @@ impl fmt::Display for PolicyChange {
     }
 }
 
+/// Formats the parts that are set, for the audit log.
 impl fmt::Display for IdentityChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Every field is named, so that a new one cannot be left out of the log by mistake.
         let Self {
             name,
             id: _,
@@ -683,6 +710,7 @@ impl fmt::Display for IdentityChange {
             remove_token,
             keeps_acme_keys,
         } = self;
+
         let parts = [
             invite.map(|_| format!("invite {name}")),
             grant.as_ref().map(|binding| format!("grant {binding}")),

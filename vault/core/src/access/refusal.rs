@@ -1,6 +1,8 @@
 //! Authentication and authorization errors. Their messages never reveal anything that the caller
 //! may not see.
 
+use std::fmt::Display;
+
 use super::names::IdentityName;
 
 /// An authentication or authorization error.
@@ -39,6 +41,16 @@ impl RefusalKind {
     }
 }
 
+/// Creates an error of the kind [`RefusalKind::Invalid`].
+pub(crate) fn invalid(message: impl Display) -> AccessRefusal {
+    RefusalKind::Invalid.with_message(message.to_string())
+}
+
+/// Creates an error of the kind [`RefusalKind::Denied`].
+pub(crate) fn denied(message: impl Display) -> AccessRefusal {
+    RefusalKind::Denied.with_message(message.to_string())
+}
+
 impl AccessRefusal {
     pub(super) fn unknown_name(name: &IdentityName) -> Self {
         if let Some(issuer) = name.issuer() {
@@ -52,16 +64,16 @@ impl AccessRefusal {
     }
 
     pub(super) fn no_invitation() -> Self {
-        RefusalKind::Denied.with_message(
+        denied(
             "this invitation was already used, has expired, or never existed. Ask for a new one: coffer access invite NAME",
         )
     }
 
     pub(super) fn require_capacity(count: usize, max: usize, noun: &str) -> Result<(), Self> {
-        let full = || {
-            RefusalKind::Full
-                .with_message(format!("at most {max} {noun} are allowed: remove some first"))
-        };
-        if count < max { Ok(()) } else { Err(full()) }
+        if count < max {
+            return Ok(());
+        }
+        let message = format!("at most {max} {noun} are allowed: remove some first");
+        Err(RefusalKind::Full.with_message(message))
     }
 }

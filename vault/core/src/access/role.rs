@@ -93,6 +93,8 @@ impl From<Class> for Kind {
 impl Role {
     /// Returns whether the role allows an action on this kind of object.
     pub fn allows(self, verb: Verb, kind: Kind) -> bool {
+        // Each row has a role's verbs for each kind: `s` is see, `r` is read, `u` is use, `w` is
+        // write, `x` is remove and `g` is register.
         let [secret, config, service, node, cluster, access, audit, cert] = match self {
             Self::Viewer => ["", "", "s", "s", "", "", "", ""],
             Self::Certifier => ["", "", "", "", "", "", "", "su"],
@@ -104,6 +106,7 @@ impl Role {
             Self::Auditor => ["s", "s", "s", "s", "s", "s", "r", "s"],
             Self::Admin => ["sruwx", "sruwx", "srwxg", "swx", "sw", "sw", "r", "suwx"],
         };
+
         let verbs = match kind {
             Kind::Secret => secret,
             Kind::Config => config,
@@ -114,13 +117,14 @@ impl Role {
             Kind::Audit => audit,
             Kind::Cert => cert,
         };
-        verbs.as_bytes().contains(match verb {
-            Verb::See => &b's',
-            Verb::Read => &b'r',
-            Verb::Use => &b'u',
-            Verb::Write => &b'w',
-            Verb::Remove => &b'x',
-            Verb::Register => &b'g',
+
+        verbs.contains(match verb {
+            Verb::See => 's',
+            Verb::Read => 'r',
+            Verb::Use => 'u',
+            Verb::Write => 'w',
+            Verb::Remove => 'x',
+            Verb::Register => 'g',
         })
     }
 

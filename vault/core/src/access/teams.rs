@@ -61,7 +61,8 @@ impl Policy {
             .min_by_key(|team| team.prefix().len())
     }
 
-    /// Rejects a lead's change, which has led to this policy, if it takes too many of the bindings.
+    /// Rejects a team lead's change if it takes the team beyond its share of the bindings. `self`
+    /// is the policy after the change.
     pub(crate) fn require_team_share(
         &self,
         change: &PolicyChange,
@@ -73,27 +74,23 @@ impl Policy {
             std::slice::from_ref(change)
         };
 
-        let mut checked = BTreeSet::new();
+        let mut checked_teams = BTreeSet::new();
         for step in steps {
             let PolicyChange::Grant(new) = step else { continue };
             let Some(team) = self.pinned_team_of(&new.names) else { continue };
 
+            // The limits apply to the count before the new binding was added.
             let is_other = |binding: &&Binding| {
                 now < binding.until && team.covers(binding.names.as_str()) && *binding != new
             };
             let count = self.bindings_of(new.identity.as_str()).iter().filter(is_other).count();
-            AccessRefusal::require_capacity(
-                count,
-                TEAM_IDENTITY_BINDINGS_MAX,
-                "bindings per team for one identity or group",
-            )?;
+            let noun = "bindings per team for one identity or group";
+            AccessRefusal::require_capacity(count, TEAM_IDENTITY_BINDINGS_MAX, noun)?;
 
-            if checked.insert(team) {
-                AccessRefusal::require_capacity(
-                    self.bindings().filter(is_other).count(),
-                    TEAM_BINDINGS_MAX,
-                    "bindings per team",
-                )?;
+            // This scans all bindings, so do it only once for each team in a batch.
+            if checked_teams.insert(team) {
+                let count = self.bindings().filter(is_other).count();
+                AccessRefusal::require_capacity(count, TEAM_BINDINGS_MAX, "bindings per team")?;
             }
         }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use data_encoding::HEXLOWER;
 
-use super::{AccessRefusal, Permissions, PolicyChange, RefusalKind, SessionOrigin};
+use super::{AccessRefusal, Permissions, PolicyChange, SessionOrigin, denied};
 use crate::time::Timestamp;
 
 /// An access token, for programs that have no other way to log in.
@@ -41,6 +41,10 @@ impl Token {
     pub fn allows(&self, address: IpAddr) -> bool {
         self.from.is_empty() || self.from.iter().any(|network| network.contains(address))
     }
+
+    fn is_limited_to(&self, networks: &[Network]) -> bool {
+        !self.from.is_empty() && self.from.iter().all(|network| network.is_within(networks))
+    }
 }
 
 impl Permissions {
@@ -58,31 +62,29 @@ impl Permissions {
     /// Rejects a change that creates a credential for more networks than the caller's own.
     pub(crate) fn require_same_networks(&self, change: &PolicyChange) -> Result<(), AccessRefusal> {
         let allowed = self.networks();
-        if allowed.is_empty() {
-            return Ok(());
-        }
-        if let PolicyChange::Apply(batch) = change {
-            return batch.steps.iter().try_for_each(|step| self.require_same_networks(step));
-        }
-
-        let is_wider = |token: &Token| {
-            token.from.is_empty() || !token.from.iter().all(|network| network.is_within(allowed))
-        };
-        let escapes = if let PolicyChange::Identity(change) = change {
-            change.invite.is_some()
-                || change.add_login.is_some()
-                || change.add_token.as_ref().is_some_and(is_wider)
-        } else {
-            matches!(change, PolicyChange::SetIssuer(_))
-        };
-        if !escapes {
+        if allowed.is_empty() || !change.allows_logins_outside(allowed) {
             return Ok(());
         }
 
         let networks = allowed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        Err(RefusalKind::Denied.with_message(format!(
+        Err(denied(format!(
             "your token works only from {networks}, so it cannot create a login that works from elsewhere. Create a token with --from, or log in another way"
         )))
+    }
+}
+
+impl PolicyChange {
+    /// Returns whether the change creates a way to log in from outside these networks.
+    fn allows_logins_outside(&self, networks: &[Network]) -> bool {
+        if let Self::Apply(batch) = self {
+            return batch.steps.iter().any(|step| step.allows_logins_outside(networks));
+        }
+        let Self::Identity(change) = self else { return matches!(self, Self::SetIssuer(_)) };
+
+        // Of all credentials, only a token can be limited to networks.
+        change.invite.is_some()
+            || change.add_login.is_some()
+            || change.add_token.as_ref().is_some_and(|token| !token.is_limited_to(networks))
     }
 }
 

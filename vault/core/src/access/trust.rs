@@ -16,7 +16,7 @@ use super::issuer::{Issuer, OidcClient};
 use super::jwt_login::JwtLogin;
 use super::names::{IdentityName, IssuerName};
 use super::policy::{Credential, Policy};
-use super::refusal::{AccessRefusal, RefusalKind};
+use super::refusal::{AccessRefusal, RefusalKind, denied, invalid};
 use super::token::{Token, TokenDigest};
 use crate::id::ObjectId;
 use crate::limits::{
@@ -24,6 +24,7 @@ use crate::limits::{
     PROGRAM_SESSION_NS, PROGRAM_SESSIONS_MAX, TOKEN_NETWORKS_MAX,
 };
 use crate::time::Timestamp;
+use crate::words::truncated_list;
 
 /// The maximum number of identities, groups or claims listed in an error.
 const NAMED_MAX: usize = 10;
@@ -73,48 +74,59 @@ pub struct JwtRequest<'a> {
 }
 
 impl Policy {
+    /// Adds or replaces an issuer, and ends the sessions that its new settings would not allow.
     pub(super) fn set_issuer(&mut self, issuer: &Arc<Issuer>) -> Result<(), AccessRefusal> {
         issuer.validate()?;
         let name = &issuer.name;
-        match self.issuer(name) {
-            None => AccessRefusal::require_capacity(self.issuers().len(), ISSUERS_MAX, "issuers")?,
-            Some(existing) if (existing.kind, &existing.url) == (issuer.kind, &issuer.url) => {}
-            // The claims in existing logins are meaningful only for the original issuer, so an
-            // issuer's kind or URL can change only while it is unused.
-            Some(_) if self.names_of_issuer(name).is_empty() => {}
-            Some(_) => {
-                return Err(RefusalKind::Invalid.with_message(format!(
+
+        if let Some(existing) = self.issuer(name) {
+            // The claims in existing logins are meaningful only for the original issuer.
+            let is_same_signer = existing.kind == issuer.kind && existing.url == issuer.url;
+            if !is_same_signer && !self.names_of_issuer(name).is_empty() {
+                return Err(invalid(format!(
                     "the issuer {name} is in use, so its kind and URL cannot change: add the new one under another name"
                 )));
             }
+        } else {
+            AccessRefusal::require_capacity(self.issuers().len(), ISSUERS_MAX, "issuers")?;
         }
 
+        // An empty claim sorts first, so this visits all of the issuer's logins.
         for (login, owner) in self.logins_from(name, "", "") {
             login.require_safe(issuer).map_err(|refusal| {
                 refusal.kind.with_message(format!("{refusal}. First replace the login of {owner}"))
             })?;
         }
 
-        if !issuer.client.as_ref().is_some_and(|client| client.allows_device_flow) {
-            let is_ended = |session: &Session| {
-                session.is_by_device_flow && session.origin.issuer() == Some(name)
-            };
-            self.change_identities(
-                |identity| identity.sessions.iter().any(is_ended),
-                |identity| identity.sessions.retain(|session| !is_ended(session)),
-            );
+        if !issuer.allows_device_flow() {
+            self.end_device_flow_sessions(name);
         }
-
+        // Renewable sessions could otherwise last forever without meeting the new requirements.
         if self.issuer(name).is_some_and(|old| old.required_claims != issuer.required_claims) {
-            // These sessions could otherwise last forever without meeting the new requirements.
-            let is_ended = |session: &Session| matches!(&session.origin, SessionOrigin::Jwt(login) if login.is_renewable() && login.issuer() == name);
-            for identity_name in self.names_of_issuer(name) {
-                self.programs.remove_matching(&identity_name, is_ended);
-            }
+            self.end_renewable_sessions(name);
         }
 
         self.put_issuer(Arc::clone(issuer));
         Ok(())
+    }
+
+    fn end_device_flow_sessions(&mut self, issuer: &IssuerName) {
+        let is_ended = |session: &Session| {
+            session.is_by_device_flow && session.origin.issuer() == Some(issuer)
+        };
+        self.change_identities(
+            |identity| identity.sessions.iter().any(is_ended),
+            |identity| identity.sessions.retain(|session| !is_ended(session)),
+        );
+    }
+
+    fn end_renewable_sessions(&mut self, issuer: &IssuerName) {
+        for name in self.names_of_issuer(issuer) {
+            self.programs.remove_matching(&name, |session| {
+                session.origin.issuer() == Some(issuer)
+                    && matches!(&session.origin, SessionOrigin::Jwt(login) if login.is_renewable())
+            });
+        }
     }
 
     /// Removes an issuer. With `force`, also removes the logins that use the issuer, the sessions
@@ -127,7 +139,7 @@ impl Policy {
         self.issuer(name).ok_or_else(|| no_issuer(name))?;
         let identities = self.names_of_issuer(name);
         if !force && !identities.is_empty() {
-            return Err(RefusalKind::Invalid.with_message(format!(
+            return Err(invalid(format!(
                 "the issuer {name} is used by {}. To permanently remove their logins from this issuer, run: coffer access issuer rm --force {name}",
                 format_name_list(identities.iter())
             )));
@@ -136,6 +148,7 @@ impl Policy {
         let uses_issuer = |session: &Session| session.origin.issuer() == Some(name);
         for identity_name in identities {
             let Some(existing) = self.identity(identity_name.as_str()) else {
+                // The name is one of the provider's groups, which has nothing but bindings.
                 self.retain_bindings(&identity_name, |_| false);
                 continue;
             };
@@ -157,8 +170,7 @@ impl Policy {
             identity.logins.iter().any(|login| login.issuer() == Some(name))
         };
         let identities = self.identities().filter(has_login).map(|identity| &identity.name);
-        let groups = self.provider_groups().filter(|group| group.issuer() == Some(name.as_str()));
-        identities.chain(groups).cloned().collect()
+        identities.chain(self.groups_of_issuer(name)).cloned().collect()
     }
 
     /// Rejects a login that is unsafe for its kind of issuer. If the login is the first to refer to
@@ -184,7 +196,7 @@ impl Policy {
         {
             return Ok(());
         }
-        Err(RefusalKind::Invalid.with_message(format!(
+        Err(invalid(format!(
             "tokens are for programs: {} cannot have both a token and a person's login or invitation. Use another name",
             identity.name
         )))
@@ -206,36 +218,40 @@ impl Policy {
     ) -> Result<JwtEntry, AccessRefusal> {
         let session = request.session;
         require_claims(issuer, claims)?;
+
+        // A program's token must match a stored login. A person is identified by `sub` alone.
         let Some(client) = &issuer.client else {
             let login = self.find_matching_login(issuer, claims, request.identity)?;
             return Ok(JwtEntry::new(session, login));
         };
 
-        let login =
-            JwtLogin::for_subject(issuer.name.clone(), &claims.text("sub").unwrap_or_default());
-        let login = login
-            .map_err(|_| RefusalKind::Denied.with_message("the ID token has no usable 'sub'"))?;
+        let subject = claims.text("sub").unwrap_or_default();
+        let login = JwtLogin::for_subject(issuer.name.clone(), &subject)
+            .map_err(|_| denied("the ID token has no usable 'sub'"))?;
 
-        let is_bound = |group: &IdentityName| self.is_bound(group, now);
-        let groups: BTreeSet<_> =
-            groups_from_claims(issuer, client, claims).filter(is_bound).collect();
-        let groups: Vec<_> = groups.into_iter().take(IDENTITY_GROUPS_MAX).collect();
+        // The set removes duplicates, and makes the choice at the limit independent of their order.
+        let reported = groups_from_claims(issuer, client, claims);
+        let bound: BTreeSet<_> = reported.filter(|group| self.is_bound(group, now)).collect();
+        let groups: Vec<_> = bound.into_iter().take(IDENTITY_GROUPS_MAX).collect();
 
         let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
         let is_new = !is_known && request.code.is_none();
         if is_new && groups.is_empty() {
-            return Err(RefusalKind::Denied.with_message(format!(
+            return Err(denied(format!(
                 "you are not registered, and none of your groups has a role. Ask for an invitation, or for one of your groups to be granted a role. The provider reported {}, {}",
                 claims_text(claims, &["sub"]),
                 describe_groups(issuer, client, claims)
             )));
         }
 
-        let hint =
-            claims.text("preferred_username").or_else(|| claims.text("email")).unwrap_or_default();
-        let newcomer = is_new
-            .then(|| (IdentityName::for_new_user(&issuer.name, &hint, request.id), request.id));
-        Ok(JwtEntry { groups, code: request.code, newcomer, ..JwtEntry::new(session, login) })
+        let mut entry = JwtEntry { groups, code: request.code, ..JwtEntry::new(session, login) };
+        if is_new {
+            let username = claims.text("preferred_username").or_else(|| claims.text("email"));
+            let name =
+                IdentityName::for_new_user(&issuer.name, &username.unwrap_or_default(), request.id);
+            entry.newcomer = Some((name, request.id));
+        }
+        Ok(entry)
     }
 
     fn is_bound(&self, group: &IdentityName, now: Timestamp) -> bool {
@@ -263,36 +279,33 @@ impl Policy {
         candidates
     }
 
+    /// Returns the login that a program's JWT matches. If `requested` is set, only that identity's
+    /// logins count. Otherwise, all matching logins must belong to the same identity.
     fn find_matching_login(
         &self,
         issuer: &Issuer,
         claims: &Claims<'_>,
         requested: Option<&IdentityName>,
     ) -> Result<JwtLogin, AccessRefusal> {
-        let matches =
-            self.candidate_logins(&issuer.name, claims).into_iter().filter(|(login, name)| {
-                requested.is_none_or(|requested| requested == *name) && login.matches_claims(claims)
-            });
-        let matches: Vec<_> = matches.collect();
-        let names: BTreeSet<_> = matches.iter().map(|(_, name)| *name).collect();
-
-        let mut lacking = issuer.identifying_claims();
-        lacking.retain(|name| !claims.has(name));
-        match matches.iter().min_by_key(|(login, _)| !login.is_renewable()) {
-            Some((login, _)) if names.len() == 1 => Ok((*login).clone()),
-            Some(_) => Err(RefusalKind::Denied.with_message(format!(
-                "this JWT matches several identities: {}. Choose one with --as",
-                format_name_list(names.into_iter())
-            ))),
-            None => Err(RefusalKind::Denied.with_message(format!(
-                "this JWT from {} matches no login{}. Its claims are: {}. {}. To see the expected claims, run: coffer access inspect {}",
-                issuer.name,
-                requested.map_or_default(|name| format!(" of {name}")),
-                claims_text(claims, &issuer.identifying_claims()),
-                describe_claims(claims, &lacking),
-                requested.map_or("NAME", IdentityName::as_str),
-            ))),
+        let mut logins = Vec::new();
+        let mut owners = BTreeSet::new();
+        for (login, owner) in self.candidate_logins(&issuer.name, claims) {
+            if requested.is_none_or(|name| name == owner) && login.matches_claims(claims) {
+                logins.push(login);
+                owners.insert(owner);
+            }
         }
+
+        if owners.len() > 1 {
+            let names = format_name_list(owners.into_iter());
+            return Err(denied(format!(
+                "this JWT matches several identities: {names}. Choose one with --as"
+            )));
+        }
+
+        // If several of the identity's logins match, prefer one whose session can be renewed.
+        let login = logins.iter().find(|login| login.is_renewable()).or_else(|| logins.first());
+        login.copied().cloned().ok_or_else(|| no_matching_login(issuer, claims, requested))
     }
 
     /// Returns the identity that a JWT logs in as. This is the invited identity if there is an
@@ -316,10 +329,11 @@ impl Policy {
                 Ok(Arc::new(Identity::new(*id, name.clone())))
             }
             (None, _) if entry.code.is_some() => Err(AccessRefusal::no_invitation()),
-            (None, _) => Err(RefusalKind::Denied.with_message("this login has just been removed")),
+            (None, _) => Err(denied("this login has just been removed")),
         }
     }
 
+    /// Opens a session for a verified JWT. A person's first login also links their account.
     pub(super) fn log_in_with_jwt(
         &mut self,
         entry: &JwtEntry,
@@ -331,7 +345,6 @@ impl Policy {
             issuer.require_device_flow()?;
         }
 
-        let key = *key;
         let origin = SessionOrigin::Jwt(login.clone());
         if !self.is_for_people(login.issuer()) {
             let identity = self.identity_for_jwt(entry, now)?;
@@ -339,7 +352,7 @@ impl Policy {
             // still running.
             let ttl_ns = issuer.session_secs.saturating_mul(1_000_000_000);
             let lease = Lease::for_login(ttl_ns, login.is_renewable(), now);
-            let session = Session::new(key, origin, identity.until);
+            let session = Session::new(*key, origin, identity.until);
             return self.open_program_session(&identity, session, lease);
         }
 
@@ -351,7 +364,7 @@ impl Policy {
         let session = Session {
             groups: groups.clone(),
             is_by_device_flow: *is_by_device_flow,
-            ..Session::new(key, origin, identity.until)
+            ..Session::new(*key, origin, identity.until)
         };
         self.open_session(identity, session, *code, now)
     }
@@ -364,27 +377,29 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(&Arc<Identity>, &Token), AccessRefusal> {
         let owner = self.owner(&Credential::Token(digest));
-        let denied = |reason: String| {
-            Err(RefusalKind::Denied.with_message(format!("the token {digest} {reason}")))
+        let Some((identity, token)) = owner.and_then(|owner| Some((owner, owner.token(digest)?)))
+        else {
+            return Err(denied(format!(
+                "the token {digest} is not registered: it was removed, or belongs to another cluster"
+            )));
         };
-        match owner.and_then(|identity| Some((identity, identity.token(digest)?))) {
-            None => {
-                denied("is not registered: it was removed, or belongs to another cluster".into())
-            }
-            Some((identity, _)) if self.is_frozen(&identity.name, Credential::Token(digest)) => {
-                denied("is frozen until an admin reviews it. See: coffer exposure ls".into())
-            }
-            Some((_, token)) if !token.allows(from) => {
-                denied(format!("may not be used from {from}"))
-            }
-            Some((identity, token)) if token.until <= now => denied(format!(
-                "expired at {}. An admin can create a new one: coffer access token create {}",
+
+        if self.is_frozen(&identity.name, Credential::Token(digest)) {
+            return Err(denied(format!(
+                "the token {digest} is frozen until an admin reviews it. See: coffer exposure ls"
+            )));
+        }
+        if !token.allows(from) {
+            return Err(denied(format!("the token {digest} may not be used from {from}")));
+        }
+        if token.until <= now {
+            return Err(denied(format!(
+                "the token {digest} expired at {}. An admin can create a new one: coffer access token create {}",
                 token.until.to_second(),
                 identity.name
-            )),
-            Some((identity, _)) if !identity.is_active(now) => Err(identity.inactive_error()),
-            Some(pair) => Ok(pair),
+            )));
         }
+        if identity.is_active(now) { Ok((identity, token)) } else { Err(identity.inactive_error()) }
     }
 
     pub(super) fn log_in_with_token(
@@ -440,17 +455,16 @@ impl Policy {
         token: &Token,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let invalid = |reason: &str| Err(RefusalKind::Invalid.with_message(reason));
         if token.until <= now || token.until > now.plus(ACCESS_TOKEN_NS_MAX) {
-            return invalid("a token's expiry must be in the future and within a year");
+            return Err(invalid("a token's expiry must be in the future and within a year"));
         }
         if token.from.len() > TOKEN_NETWORKS_MAX {
-            return invalid(&format!(
+            return Err(invalid(format!(
                 "a token can be restricted to at most {TOKEN_NETWORKS_MAX} networks"
-            ));
+            )));
         }
         if self.owner(&Credential::Token(token.digest)).is_some() {
-            return invalid("this token already exists");
+            return Err(invalid("this token already exists"));
         }
 
         let dropped_by = self.expiry_cutoff(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
@@ -508,7 +522,7 @@ fn require_claims(issuer: &Issuer, claims: &Claims<'_>) -> Result<(), AccessRefu
         } else {
             describe_claims(claims, &[name])
         };
-        return Err(RefusalKind::Denied.with_message(format!(
+        return Err(denied(format!(
             "logins through {} require the claim {name}={}. {found}",
             issuer.name,
             allowed.join(" or ")
@@ -541,13 +555,27 @@ fn claims_text(claims: &Claims<'_>, names: &[&str]) -> String {
     names.iter().filter_map(format_claim).collect::<Vec<_>>().join(" ")
 }
 
-fn format_name_list(mut names: impl Iterator<Item = impl fmt::Display>) -> String {
-    let first: Vec<_> = names.by_ref().take(NAMED_MAX).map(|name| name.to_string()).collect();
-    match names.count() {
-        0 if first.is_empty() => "none".to_owned(),
-        0 => first.join(", "),
-        remaining => format!("{} and {remaining} more", first.join(", ")),
-    }
+fn format_name_list(names: impl Iterator<Item = impl fmt::Display>) -> String {
+    let names: Vec<_> = names.map(|name| name.to_string()).collect();
+    if names.is_empty() { "none".to_owned() } else { truncated_list(&names, NAMED_MAX) }
+}
+
+/// Shows the claims of a JWT that matches no login, so that the user can compare them.
+fn no_matching_login(
+    issuer: &Issuer,
+    claims: &Claims<'_>,
+    requested: Option<&IdentityName>,
+) -> AccessRefusal {
+    let expected = issuer.identifying_claims();
+    let lacking: Vec<_> = expected.iter().copied().filter(|name| !claims.has(name)).collect();
+    denied(format!(
+        "this JWT from {} matches no login{}. Its claims are: {}. {}. To see the expected claims, run: coffer access inspect {}",
+        issuer.name,
+        requested.map_or_default(|name| format!(" of {name}")),
+        claims_text(claims, &expected),
+        describe_claims(claims, &lacking),
+        requested.map_or("NAME", IdentityName::as_str),
+    ))
 }
 
 fn no_issuer(name: &IssuerName) -> AccessRefusal {

@@ -8,14 +8,14 @@ use coffer_pki::workload::{DnsName, DnsPattern, Name};
 
 use super::limits::KEY_TTL_MAX_SECS;
 use crate::access::{
-    AccessRefusal, Credential, IdentityName, Names, Network, Permissions, Policy, RefusalKind,
-    RequiredPermission,
+    AccessRefusal, Credential, IdentityName, Names, Network, Permissions, Policy,
+    RequiredPermission, denied, invalid,
 };
 use crate::id::ObjectId;
 use crate::name::ServiceName;
 use crate::time::{Timestamp, format_duration};
 use crate::workload::limits::{PATTERNS_MAX, PROFILE_BYTES_MAX};
-use crate::workload::{CertificateRequest, Profile, Requester, Variables};
+use crate::workload::{CertificateRequest, Owner, Profile, Requester, Variables};
 
 /// The names and the number of accounts that a key allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,11 +86,23 @@ pub enum KeyStatus {
     Revoked,
 }
 
-fn invalid(text: impl fmt::Display) -> AccessRefusal {
-    RefusalKind::Invalid.with_message(text.to_string())
+/// Parses the values of a repeated flag.
+fn parse_values<T, E: fmt::Display>(
+    flag: &str,
+    texts: &[String],
+    parse: fn(&str) -> Result<T, E>,
+) -> Result<Vec<T>, AccessRefusal> {
+    texts
+        .iter()
+        .map(|text| {
+            parse(text).map_err(|error| invalid(format!("invalid {flag} {text:?}: {error}")))
+        })
+        .collect()
 }
 
 impl KeySpec {
+    /// Parses the options of `coffer cert acme create`. An empty `service` means that none is
+    /// given.
     pub fn parse(
         profile: &str,
         service: &str,
@@ -108,20 +120,16 @@ impl KeySpec {
             return Err(invalid("--uses must be at least 1"));
         }
 
-        let parse_pattern = |text: &String| {
-            DnsPattern::parse(text)
-                .map_err(|error| invalid(format!("invalid --dns {text:?}: {error}")))
-        };
-        let parse_network = |text: &String| {
-            Network::parse(text).map_err(|error| invalid(format!("invalid --ip {text:?}: {error}")))
-        };
-
-        let service = (!service.is_empty()).then(|| ServiceName::parse(service).map_err(invalid));
         Ok(Self {
             profile: Profile::parse_name(profile)?,
-            service: service.transpose()?.map(|name| name.as_str().to_ascii_lowercase()),
-            dns: dns.iter().map(parse_pattern).collect::<Result<_, _>>()?,
-            networks: ip.iter().map(parse_network).collect::<Result<_, _>>()?,
+            service: match service {
+                "" => None,
+                name => {
+                    Some(ServiceName::parse(name).map_err(invalid)?.as_str().to_ascii_lowercase())
+                }
+            },
+            dns: parse_values("--dns", dns, DnsPattern::parse)?,
+            networks: parse_values("--ip", ip, Network::parse)?,
             uses_max,
         })
     }
@@ -192,9 +200,9 @@ impl ExternalKey {
             .identity()
             .map(|identity| Creator { name: identity.name.clone(), id: identity.id });
         if creator.is_none() && !permissions.is_root() {
-            return Err(RefusalKind::Denied.with_message(
-"an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
-));
+            return Err(denied(
+                "an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
+            ));
         }
         let origin = KeyOrigin { from: permissions.networks().to_vec(), ..KeyOrigin::default() };
         let expiry_secs = now.secs().saturating_add(ttl_secs);
@@ -217,12 +225,8 @@ impl ExternalKey {
     /// Returns the team or user whose storage the key counts against, or `None` for root.
     pub(crate) fn owner(&self) -> Option<String> {
         let creator = &self.creator.as_ref()?.name;
-        Some(
-            self.origin
-                .team
-                .as_ref()
-                .map_or_else(|| format!("user {creator}"), |team| format!("team {team}")),
-        )
+        let team = self.origin.team.as_ref().map(|team| Owner::Team(team.as_str()));
+        Some(team.unwrap_or_else(|| Owner::User(creator.as_str())).to_string())
     }
 
     /// Returns whether the creator may still use the profile, regardless of how it logs in.
@@ -239,13 +243,11 @@ impl ExternalKey {
 
     /// Returns an account's request for a certificate. The names have not been checked.
     pub(crate) fn request(&self, account: ObjectId, names: Vec<Name>) -> CertificateRequest {
+        let owner = self.creator.as_ref().map(|creator| Owner::User(creator.name.as_str()));
         CertificateRequest {
             profile: self.spec.profile.clone(),
             requester: Requester::Acme { key: self.id, account },
-            owner: self
-                .creator
-                .as_ref()
-                .map_or_else(String::new, |creator| format!("user {}", creator.name)),
+            owner: owner.map_or_default(|owner| owner.to_string()),
             variables: self.spec.variables(),
             names,
             usage: None,

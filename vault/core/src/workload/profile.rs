@@ -7,7 +7,7 @@ use super::limits::{
     PER_HOUR_DEFAULT, PROFILE_BYTES_MAX, TTL_DEFAULT_SECS, TTL_MAX_SECS, TTL_MIN_SECS,
 };
 use super::request::{CertificateRequest, Requester, SERVICE, Variables};
-use crate::access::{AccessRefusal, Network, RefusalKind};
+use crate::access::{AccessRefusal, Network, RefusalKind, invalid};
 use crate::name::{SecretName, ServiceName};
 use crate::time::format_duration;
 
@@ -50,8 +50,42 @@ pub struct Terms {
     pub uri: Option<String>,
 }
 
-fn invalid<T>(text: impl Into<String>) -> Result<T, AccessRefusal> {
-    Err(RefusalKind::Invalid.with_message(text))
+impl ProfileSpec {
+    /// Checks the DNS patterns, and the total size of the patterns and networks.
+    fn validate_names(&self) -> Result<(), AccessRefusal> {
+        let bytes: usize = self.dns.iter().chain(&self.ip).map(String::len).sum();
+        if self.dns.len().max(self.ip.len()) > PATTERNS_MAX || bytes > PROFILE_BYTES_MAX {
+            return Err(invalid(format!(
+                "a profile may have {PATTERNS_MAX} DNS patterns and {PATTERNS_MAX} networks, of {PROFILE_BYTES_MAX} bytes in total"
+            )));
+        }
+        if bytes == 0 {
+            return Err(invalid("a profile must allow some names: pass --dns or --ip"));
+        }
+
+        let is_per_service = self.ip.is_empty()
+            && self
+                .dns
+                .iter()
+                .all(|pattern| format!(".{pattern}.").contains(&format!(".{SERVICE}.")))
+            && ["", "service", "first-dns"].contains(&self.common_name.as_str());
+        if self.name == DEFAULT_PROFILE && !is_per_service {
+            return Err(invalid(format!(
+                "every team may use the default profile, so each of its names must have {SERVICE} as a label. For other names or addresses, create another profile"
+            )));
+        }
+
+        // A pattern can be parsed only once its placeholders are filled in.
+        let example = Variables::example("service");
+        for pattern in &self.dns {
+            if let Err(error) = DnsPattern::parse(&example.render(pattern).unwrap_or_default()) {
+                return Err(invalid(format!(
+                    "invalid DNS pattern {pattern:?}: {error}. Use NAME, .NAME or *.NAME, which may contain {SERVICE}, {{{{.Task.Slot}}}} and {{{{.Node.Hostname}}}}"
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Profile {
@@ -74,79 +108,55 @@ impl Profile {
         match SecretName::parse_plain(text) {
             Ok(_) => Ok(text.to_ascii_lowercase()),
             Err(_) if text.is_empty() => Ok(DEFAULT_PROFILE.to_owned()),
-            Err(_) => {
-                invalid("invalid profile name: use at most 64 letters, digits, '-', '_' and '.'")
-            }
+            Err(_) => Err(invalid(
+                "invalid profile name: use at most 64 letters, digits, '-', '_' and '.'",
+            )),
         }
     }
 
+    /// Validates a profile as an administrator wrote it.
     pub fn parse(mut spec: ProfileSpec) -> Result<Self, AccessRefusal> {
         spec.name = Self::parse_name(&spec.name)?;
+        spec.validate_names()?;
 
-        let bytes: usize = spec.dns.iter().chain(&spec.ip).map(String::len).sum();
-        if spec.dns.len().max(spec.ip.len()) > PATTERNS_MAX || bytes > PROFILE_BYTES_MAX {
-            return invalid(format!(
-                "a profile may have {PATTERNS_MAX} DNS patterns and {PATTERNS_MAX} networks, of {PROFILE_BYTES_MAX} bytes in total"
-            ));
-        }
-        if bytes == 0 {
-            return invalid("a profile must allow some names: pass --dns or --ip");
-        }
-
-        let names_service =
-            |pattern: &String| format!(".{pattern}.").contains(&format!(".{SERVICE}."));
-        let is_per_service = spec.dns.iter().all(names_service)
-            && spec.ip.is_empty()
-            && ["", "service", "first-dns"].contains(&spec.common_name.as_str());
-        if spec.name == DEFAULT_PROFILE && !is_per_service {
-            return invalid(format!(
-                "every team may use the default profile, so each of its names must have {SERVICE} as a label. For other names or addresses, create another profile"
-            ));
-        }
-
-        let example = Variables::example("service");
-        for pattern in &spec.dns {
-            if let Err(error) = DnsPattern::parse(&example.render(pattern).unwrap_or_default()) {
-                return invalid(format!(
-                    "invalid DNS pattern {pattern:?}: {error}. Use NAME, .NAME or *.NAME, which may contain {SERVICE}, {{{{.Task.Slot}}}} and {{{{.Node.Hostname}}}}"
-                ));
+        let mut networks = Vec::new();
+        for text in spec.ip.iter().filter(|text| *text != NODE_ADDRESS) {
+            match Network::parse(text) {
+                Ok(network) => networks.push(network),
+                Err(error) => return Err(invalid(format!("invalid network {text:?}: {error}"))),
             }
         }
-
-        let network = |text: &String| {
-            Network::parse(text)
-                .or_else(|error| invalid(format!("invalid network {text:?}: {error}")))
-        };
-        let networks = spec.ip.iter().filter(|text| *text != NODE_ADDRESS).map(network);
-        let networks = networks.collect::<Result<_, _>>()?;
 
         Self { spec, networks, version: 0 }.with_valid_terms()
     }
 
+    /// Checks the lifetimes, the common name and the trust domain, and returns the profile.
     fn with_valid_terms(self) -> Result<Self, AccessRefusal> {
         let ProfileSpec { ttl_secs, max_ttl_secs, common_name, trust_domain, .. } = &self.spec;
         let mut lifetimes = ttl_secs.iter().chain(max_ttl_secs);
         if lifetimes.any(|secs| !(TTL_MIN_SECS..=TTL_MAX_SECS).contains(secs)) {
-            return invalid("--ttl and --max-ttl must be between 1 hour and 365 days");
+            return Err(invalid("--ttl and --max-ttl must be between 1 hour and 365 days"));
         }
         if ttl_secs.zip(*max_ttl_secs).is_some_and(|(ttl, max)| ttl > max) {
-            return invalid("--ttl must not exceed --max-ttl");
+            return Err(invalid("--ttl must not exceed --max-ttl"));
         }
 
         let is_printable = common_name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if common_name.len() > COMMON_NAME_BYTES_MAX || !is_printable {
-            return invalid("a common name may have at most 64 printable ASCII characters");
+            return Err(invalid("a common name may have at most 64 printable ASCII characters"));
         }
 
         if trust_domain.is_empty() {
             return Ok(self);
         }
-        let domain = DnsName::parse(trust_domain).ok().filter(|name| !name.is_wildcard());
-        if domain.is_none_or(|name| name.as_str() != trust_domain) {
-            return invalid("a trust domain must be a lowercase DNS name, such as example.org");
+        let domain = DnsName::parse(trust_domain);
+        if !domain.is_ok_and(|name| !name.is_wildcard() && name.as_str() == trust_domain) {
+            return Err(invalid(
+                "a trust domain must be a lowercase DNS name, such as example.org",
+            ));
         }
         if self.usage() != Usage::Both {
-            return invalid("SPIFFE requires both server and client use: pass --use both");
+            return Err(invalid("SPIFFE requires both server and client use: pass --use both"));
         }
 
         Ok(self)
@@ -216,27 +226,27 @@ impl Profile {
         if !(1..=NAMES_MAX).contains(&names.len()) {
             let count = names.len();
             let allowed = self.describe_allowed_names(variables);
-            return invalid(format!(
+            return Err(invalid(format!(
                 "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}: list its names, or pass --service. Profile {} allows {allowed}",
                 self.name()
-            ));
+            )));
         }
 
         if let Some(name) = self.first_refused(names, variables) {
             let is_wildcard = matches!(name, Name::Dns(name) if name.is_wildcard());
             let kind = if is_wildcard { "wildcard" } else { "name" };
-            return Err(
-                self.refuse(&format!("the {kind} {name}"), &self.describe_allowed_names(variables))
-            );
+            let allowed = self.describe_allowed_names(variables);
+            return Err(self.refuse(&format!("the {kind} {name}"), &allowed));
         }
 
         let domain = &self.spec.trust_domain;
-        let service = variables.service.as_ref().filter(|_| !domain.is_empty());
+        // A certificate has a SPIFFE ID only if the profile has a trust domain.
+        let spiffe_service = if domain.is_empty() { None } else { variables.service.as_ref() };
         Ok(Terms {
             usage: self.check_usage(request.usage)?,
             ttl_secs: self.check_ttl(request)?,
             common_name: self.common_name(request)?,
-            uri: service.map(|service| format!("spiffe://{domain}/service/{service}")),
+            uri: spiffe_service.map(|service| format!("spiffe://{domain}/service/{service}")),
         })
     }
 
@@ -315,9 +325,10 @@ impl Profile {
             fixed => return Ok(Some(fixed.to_owned())),
         };
         match name.filter(|name| name.len() <= COMMON_NAME_BYTES_MAX) {
-            None => {
-                invalid(format!("profile {} needs {requirement} for the common name", self.name()))
-            }
+            None => Err(invalid(format!(
+                "profile {} needs {requirement} for the common name",
+                self.name()
+            ))),
             name => Ok(name),
         }
     }

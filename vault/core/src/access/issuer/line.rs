@@ -13,20 +13,20 @@ use ring::digest::{SHA256, digest};
 use super::{Issuer, IssuerKind, OidcClient, Redirect};
 use crate::access::jwt_login::IN_VALUE;
 use crate::access::names::IssuerName;
-use crate::access::refusal::{AccessRefusal, RefusalKind};
+use crate::access::refusal::{AccessRefusal, invalid};
 use crate::limits::PROGRAM_SESSION_SECS;
 use crate::name::SecretName;
 use crate::time::{format_duration, parse_duration_secs};
 
 const SYNTAX: &str = "expected 'issuer NAME KIND URL [SETTING...]'";
+const REDIRECT: &str = "expected the redirect as 127.0.0.1 or localhost, with or without :PORT";
 const SETTINGS: &str = "expected one of these settings, each as NAME=VALUE: audience, ca, keys, require-claim, id-claim, session-lifetime, client-id, client-secret-name, scope, groups-claim, redirect; or private or device-flow";
 
 impl Issuer {
     /// Parses a line, without checking it against the limits. No error quotes the line.
     pub fn parse(line: &str) -> Result<Self, AccessRefusal> {
-        let mut words = line.split_ascii_whitespace();
-        let [Some("issuer"), Some(name), Some(kind), Some(url)] = [(); 4].map(|()| words.next())
-        else {
+        let words: Vec<_> = line.split_ascii_whitespace().collect();
+        let ["issuer", name, kind, url, settings @ ..] = words.as_slice() else {
             return Err(invalid(SYNTAX));
         };
 
@@ -36,7 +36,7 @@ impl Issuer {
             HttpsUrl::parse(url).map_err(invalid)?,
         );
 
-        for word in words {
+        for &word in settings {
             match word.split_once('=') {
                 Some((name, value)) => {
                     let value = percent_decoded(value).ok_or_else(|| invalid("write '%' as '%25'"));
@@ -53,23 +53,19 @@ impl Issuer {
 
     /// Applies a setting that has a value. It has the name of its flag in `coffer access issuer add`.
     pub fn set(&mut self, name: &str, value: String) -> Result<(), AccessRefusal> {
-        let decode_base64 = || {
-            let text = BASE64.decode(value.as_bytes()).ok().map(String::from_utf8);
-            text.and_then(Result::ok).ok_or_else(|| invalid("expected ca and keys in base64"))
-        };
         match name {
-            "ca" => self.ca = Some(decode_base64()?),
+            "ca" => self.ca = Some(decode_base64(&value)?),
             "keys" => {
-                let keys = KeySet::parse(decode_base64()?.as_bytes()).map_err(invalid)?;
+                let keys = KeySet::parse(decode_base64(&value)?.as_bytes()).map_err(invalid)?;
                 self.keys = Some(Arc::new(keys));
             }
             "audience" => self.audiences.push(value),
             "id-claim" => self.id_claims.push(value),
             "require-claim" => {
-                let claim = value.split_once('=');
-                let (name, value) =
-                    claim.ok_or_else(|| invalid("expected a claim as NAME=VALUE"))?;
-                self.required_claims.push((name.to_owned(), value.to_owned()));
+                let Some((claim, required)) = value.split_once('=') else {
+                    return Err(invalid("expected a claim as NAME=VALUE"));
+                };
+                self.required_claims.push((claim.to_owned(), required.to_owned()));
             }
             "session-lifetime" => {
                 self.session_secs = parse_duration_secs(&value)
@@ -82,11 +78,8 @@ impl Issuer {
             "scope" => self.client_mut().scopes.push(value),
             "groups-claim" => self.client_mut().groups_claim = value,
             "redirect" => {
-                self.client_mut().redirect = Redirect::parse(&value).ok_or_else(|| {
-                    invalid(
-                        "expected the redirect as 127.0.0.1 or localhost, with or without :PORT",
-                    )
-                })?;
+                self.client_mut().redirect =
+                    Redirect::parse(&value).ok_or_else(|| invalid(REDIRECT))?;
             }
             _ => return Err(invalid(SETTINGS)),
         }
@@ -108,7 +101,7 @@ impl Issuer {
         for (name, value) in self.settings(encode) {
             words.push(format!("{name}={}", utf8_percent_encode(&value, IN_VALUE)));
         }
-        if self.client.as_ref().is_some_and(|client| client.allows_device_flow) {
+        if self.allows_device_flow() {
             words.push("device-flow".to_owned());
         }
         if self.is_private {
@@ -123,9 +116,9 @@ impl Issuer {
         if let Some(client) = &self.client {
             let default = OidcClient::default();
             settings.push(("client-id", client.id.clone()));
-            settings.extend(
-                client.secret.iter().map(|name| ("client-secret-name", name.as_str().to_owned())),
-            );
+            if let Some(secret) = &client.secret {
+                settings.push(("client-secret-name", secret.as_str().to_owned()));
+            }
             settings.extend(client.scopes.iter().map(|scope| ("scope", scope.clone())));
             if client.groups_claim != default.groups_claim {
                 settings.push(("groups-claim", client.groups_claim.clone()));
@@ -158,8 +151,10 @@ impl fmt::Display for Issuer {
     }
 }
 
-fn invalid(reason: impl fmt::Display) -> AccessRefusal {
-    RefusalKind::Invalid.with_message(reason.to_string())
+fn decode_base64(value: &str) -> Result<String, AccessRefusal> {
+    let bytes = BASE64.decode(value.as_bytes()).ok();
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    text.ok_or_else(|| invalid("expected ca and keys in base64"))
 }
 
 #[cfg(test)]
