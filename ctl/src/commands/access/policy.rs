@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::path::Path;
 
-use coffer_core::access::{LineError, Names, PolicyFile};
+use coffer_core::access::{FactLine, LineError, Names, PolicyFile};
 use coffer_core::limits::POLICY_FILE_BYTES_MAX;
 use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
@@ -180,8 +180,7 @@ async fn apply(
 
 /// Returns the name of the identity that a change removes, if any.
 fn removed_identity(change: &FactChange) -> Option<&str> {
-    let name = change.before.strip_prefix("identity ")?.split(' ').next()?;
-    change.after.is_empty().then_some(name)
+    if change.after.is_empty() { FactLine::parse(&change.before).identity } else { None }
 }
 
 fn stale_plan_error() -> Failure {
@@ -213,7 +212,7 @@ fn change_line(FactChange { before, after, .. }: &FactChange) -> String {
         ("", after) => format!("+ {after}"),
         (before, "") => format!("- {before}"),
         (before, after) => {
-            let end = before.rsplit_once(" until ").map_or("no expiry", |(_, end)| end);
+            let end = FactLine::parse(before).until.unwrap_or("no expiry");
             format!("~ {after} (was: {end})")
         }
     }
