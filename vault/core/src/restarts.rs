@@ -87,22 +87,28 @@ impl Restarts {
             }
         }
 
-        // A turn is good only if nothing has changed since the report that it was granted for.
-        let turns = std::mem::take(&mut self.turns);
         self.report = self.build_report(&dependencies);
-        let mut granted: BTreeSet<_> = turns.iter().map(|usage| &usage.next).collect();
-        for usage in self.report.iter().filter(|usage| !turns.contains(usage)) {
-            granted.remove(&usage.next);
-        }
-        for key in granted {
-            if self.report.iter().any(|usage| usage.next == *key) {
-                actions.extend(self.restart(key, &dependencies));
+        for key in self.take_turns() {
+            // An earlier restart in this loop may have changed which holder is next.
+            if self.report.iter().any(|usage| usage.next == key) {
+                actions.extend(self.restart(&key, &dependencies));
                 self.report = self.build_report(&dependencies);
             }
         }
 
         self.forget_dependency_restarts(&dependencies);
         actions
+    }
+
+    /// Returns the keys of the holders whose turn it is. A turn is good only if nothing has changed
+    /// since the report that it was granted for.
+    fn take_turns(&mut self) -> BTreeSet<String> {
+        let turns = std::mem::take(&mut self.turns);
+        let mut granted: BTreeSet<_> = turns.iter().map(|usage| usage.next.clone()).collect();
+        for usage in self.report.iter().filter(|usage| !turns.contains(usage)) {
+            granted.remove(&usage.next);
+        }
+        granted
     }
 
     /// Records the result of an action.
@@ -155,11 +161,11 @@ impl Restarts {
         self.holders.values().map(|holder| (&holder.seen, holder.is_active()))
     }
 
+    /// Updates every holder from a survey. Until the end, `self.survey` is the previous one.
     fn observe(&mut self, now: Duration, mut survey: Survey) {
-        let observations = std::mem::take(&mut survey.holders);
         let mut observations: BTreeMap<_, _> =
-            observations.into_iter().map(|seen| (seen.key.clone(), seen)).collect();
-        let minutes = (now.as_secs() / 60).saturating_sub(self.now.as_secs() / 60);
+            survey.holders.drain(..).map(|seen| (seen.key.clone(), seen)).collect();
+        let elapsed_minutes = (now.as_secs() / 60).saturating_sub(self.now.as_secs() / 60);
 
         for (key, seen) in &observations {
             let is_continuous = self.survey.answering.contains(&seen.kind);
@@ -172,21 +178,25 @@ impl Restarts {
             let mut volumes = holder.seen.mounts.keys();
             let has_new_files =
                 volumes.any(|name| survey.shown.get(name) != self.survey.shown.get(name));
-            holder.attempts.age(minutes, has_new_files);
+            holder.attempts.age(elapsed_minutes, has_new_files);
 
             let kind = holder.seen.kind;
             if survey.answering.contains(&kind) {
+                // An engine that answers lists all its holders, so one that is missing is gone.
                 let seen = observations.remove(key).unwrap_or_else(|| holder.seen.gone(&survey));
                 holder.observe(seen, now, self.survey.answering.contains(&kind));
-            } else if let Some(seen) = observations.remove(key).filter(|_| !holder.is_active()) {
+            } else if !holder.is_active()
+                && let Some(seen) = observations.remove(key)
+            {
                 holder.seen.update_mounts(seen);
             }
         }
-        self.holders.retain(|_, holder| !holder.is_forgotten());
 
+        self.holders.retain(|_, holder| !holder.is_forgotten());
         let holders = &self.holders;
         self.proven
             .retain(|name, _| holders.values().any(|holder| holder.seen.mounts.contains_key(name)));
+
         self.survey = survey;
         self.now = now;
     }

@@ -131,6 +131,13 @@ struct Change {
     lasted: Option<Duration>,
 }
 
+impl Observation {
+    /// Returns whether the program has reloaded its files, and is not going to be restarted.
+    fn is_reload(&self) -> bool {
+        self.has_reloaded && self.settings.on_rotation != OnRotation::Restart
+    }
+}
+
 impl Phase {
     pub(super) fn is_unproven(&self) -> bool {
         matches!(self, Self::Owed(_) | Self::Proving(_))
@@ -207,12 +214,15 @@ impl Progress {
 
         // Becoming ready is no change, since a proof counts from the start.
         let was_running = self.seen.condition.is_running();
-        let is_steady = !is_new_run
-            && (seen.condition == self.seen.condition
-                || was_running && seen.condition.is_running());
-        let mut lasted = (was_running && !is_steady).then(|| self.steady(now));
+        let keeps_running = was_running && seen.condition.is_running();
+        let is_steady = !is_new_run && (keeps_running || seen.condition == self.seen.condition);
+
+        let mut lasted = None;
         if is_new_run && !seen.condition.is_alive() {
+            // The run began and ended between two surveys.
             lasted = Some(Duration::ZERO);
+        } else if was_running && !is_steady {
+            lasted = Some(self.steady(now));
         }
         let has_restarted_itself = seen.restarts > self.seen.restarts
             && (is_continuous || !matches!(self.phase, Phase::Idle));
@@ -225,19 +235,28 @@ impl Progress {
             self.phase = Phase::Idle;
         }
 
-        let on_rotation = seen.settings.on_rotation;
-        let is_reload = seen.has_reloaded && on_rotation != OnRotation::Restart;
-        let is_followed = on_rotation != OnRotation::Nothing || self.failure.is_some();
-        let is_under_way = matches!(self.phase, Phase::Owed(_) | Phase::Dismissed)
-            || matches!(self.phase, Phase::Proving(_)) && !is_reload;
-        if (is_reload || has_new_values && is_followed) && !is_under_way {
+        if self.needs_trial(&seen, has_new_values) {
             self.remember_working_versions();
-            self.begin_trial(Trial { is_reload, ..Trial::default() }, now);
+            self.begin_trial(Trial { is_reload: seen.is_reload(), ..Trial::default() }, now);
+            // The time that it ran on its old values says nothing about the new ones.
             lasted = lasted.map(|_| Duration::ZERO);
         }
 
         self.seen = seen;
         Change { has_restarted_itself, lasted }
+    }
+
+    /// Returns whether the holder has taken up new values by itself, and must now prove them.
+    fn needs_trial(&self, seen: &Observation, has_new_values: bool) -> bool {
+        let is_followed =
+            seen.settings.on_rotation != OnRotation::Nothing || self.failure.is_some();
+        match self.phase {
+            Phase::Owed(_) | Phase::Dismissed => false,
+            Phase::Proving(_) => seen.is_reload(),
+            Phase::Idle | Phase::Watched | Phase::Proven | Phase::Failing => {
+                seen.is_reload() || (has_new_values && is_followed)
+            }
+        }
     }
 
     /// Decides why a holder is down, where its engine leaves that open. A request to stop it may
@@ -246,8 +265,9 @@ impl Progress {
         use Condition::{Crashed, Finished, Inactive, Stopped};
 
         let condition = seen.condition;
+        let is_down = [Crashed, Finished, Inactive, Stopped].contains(&condition);
         let is_certain = condition == Stopped && !seen.is_run_inherited;
-        if is_certain || ![Crashed, Finished, Inactive, Stopped].contains(&condition) {
+        if !is_down || is_certain {
             return condition;
         }
 
@@ -257,8 +277,8 @@ impl Progress {
         let previous = self.seen.condition;
         let is_container = self.seen.kind == HolderKind::Container;
         let was_unseen = !is_continuous
-            || !is_new_run && previous == Inactive
-            || is_container && condition == Inactive;
+            || (!is_new_run && previous == Inactive)
+            || (is_container && condition == Inactive);
         if was_unseen && matches!(self.phase, Phase::Owed(_)) {
             return Inactive;
         }
@@ -272,16 +292,15 @@ impl Progress {
             return previous;
         }
 
-        let is_unproven = self.phase.is_unproven();
-        if !is_continuous && !self.is_on_trial()
-            || is_continuous && condition == Inactive && !is_unproven
-        {
-            Stopped
-        } else if condition == Inactive {
-            Finished
+        let is_taken_for_stop = if is_continuous {
+            condition == Inactive && !self.phase.is_unproven()
         } else {
-            condition
+            !self.is_on_trial()
+        };
+        if is_taken_for_stop {
+            return Stopped;
         }
+        if condition == Inactive { Finished } else { condition }
     }
 
     /// Fills in what the engine no longer knows, and returns whether the holder has other versions.
@@ -297,7 +316,7 @@ impl Progress {
         // once, this survey is the only one that shows which versions it ran with.
         let has_unit_just_exited = seen.kind == HolderKind::Unit && self.seen.condition.is_alive();
         let is_known =
-            is_new_run || has_unit_just_exited || is_recorded && seen.condition.is_alive();
+            is_new_run || has_unit_just_exited || (is_recorded && seen.condition.is_alive());
 
         let mut has_new_values = false;
         for (volume, mount) in &mut seen.mounts {
@@ -311,13 +330,14 @@ impl Progress {
             has_new_values |= !previous.held.is_empty() && mount.held != previous.held;
         }
 
-        if seen.has_reloaded && seen.settings.on_rotation != OnRotation::Restart && !is_known {
+        if seen.is_reload() && !is_known {
             seen.catch_up();
         }
         has_new_values
     }
 
-    /// Ends an intent once it is fulfilled or canceled. No exit code does that.
+    /// Ends the intent to start the holder once it has started, or once a start is no longer
+    /// wanted. An exit alone never ends the intent, whatever its code.
     fn observe_start(&mut self, now: Duration) {
         let Phase::Owed(intent) = &self.phase else { return };
         let Observation { id, run, condition, settings, .. } = &self.seen;
@@ -338,12 +358,14 @@ impl Progress {
         }
 
         let is_gone = matches!(condition, Condition::Removed | Condition::Vanished);
-        if *run != intent.run && condition.has_started() {
+        let is_new_run = *run != intent.run;
+        if is_new_run && condition.has_started() {
             self.begin_trial(Trial { awaited: intent.awaited.clone(), ..Trial::default() }, now);
-        } else if *run != intent.run && *condition == Condition::Stopped {
+        } else if is_new_run && *condition == Condition::Stopped {
             // It did start, and someone has stopped it since.
             self.release();
         } else if is_gone && settings.is_removed_on_exit {
+            // The stop removed it, so there is nothing left to start.
             self.seen.condition = Condition::Vanished;
             self.seen.catch_up();
             self.fail(Duration::ZERO);
@@ -353,13 +375,15 @@ impl Progress {
                 self.cancel_intent();
             }
         } else if settings.is_replaced {
+            // Docker Swarm starts the replacement, perhaps on another node.
             if self.steady(now) >= START_TIMEOUT {
                 self.release();
             }
-        } else if is_gone && self.steady(now) >= RECOVERY || *id != intent.id {
+        } else if *id != intent.id || (is_gone && self.steady(now) >= RECOVERY) {
             // The wait is for an engine that has lost sight of its containers while shutting down.
             self.cancel_intent();
         } else if intent.had_restart_policy && !settings.has_restart_policy {
+            // An operator has removed its restart policy, so it is meant to stay stopped.
             self.dismiss();
         }
     }
@@ -388,14 +412,17 @@ impl Progress {
         let on_rotation = self.seen.settings.on_rotation;
         let is_on_trial = self.is_on_trial();
         let trial = if let Phase::Proving(trial) = &self.phase { Some(trial) } else { None };
-        let reload = trial.filter(|trial| trial.is_reload);
 
         match self.seen.condition {
             // After a reload, only a health check that began later says anything.
-            Condition::Unhealthy => reload.is_none_or(|trial| {
+            Condition::Unhealthy
+                if let Some(trial) = trial
+                    && trial.is_reload =>
+            {
                 self.steady(now) >= RELOAD_PROOF && trial.probe_result(&self.seen) == Some(false)
-            }),
-            Condition::Looping
+            }
+            Condition::Unhealthy
+            | Condition::Looping
             | Condition::Crashed
             | Condition::Stranded
             | Condition::StartFailed => true,
@@ -434,24 +461,23 @@ impl Progress {
         self.phase = Phase::Failing;
     }
 
+    /// Describes the holder's failure for an operator, with the command to run next.
     fn reason_for_failure(&self) -> String {
+        use Condition::{Changing, Crashed, StartFailed, Starting, Unhealthy, Vanished};
+
         let Observation { kind, name, condition, settings, .. } = &self.seen;
         let logs = self.seen.logs_command();
-        let is_left_down = *kind == HolderKind::Container
-            && *condition == Condition::Crashed
-            && settings.on_rotation != OnRotation::Restart;
+        let start = ContainerName::parse(name).command("start");
+        let is_container = *kind == HolderKind::Container;
+        let is_left_down = is_container && settings.on_rotation != OnRotation::Restart;
 
-        let problem = if *condition == Condition::Vanished {
+        let problem = if *condition == Vanished {
             "it exited, and --rm removed it; run it again".to_owned()
-        } else if matches!(
-            condition,
-            Condition::Unhealthy | Condition::Starting | Condition::Changing
-        ) {
+        } else if matches!(condition, Unhealthy | Starting | Changing) {
             format!("it is unhealthy; see: {logs}")
-        } else if *kind == HolderKind::Container && *condition == Condition::StartFailed {
-            format!("it did not start; run '{}'", ContainerName::parse(name).command("start"))
-        } else if is_left_down {
-            let start = ContainerName::parse(name).command("start");
+        } else if *condition == StartFailed && is_container {
+            format!("it did not start; run '{start}'")
+        } else if *condition == Crashed && is_left_down {
             format!("it exited; see '{logs}', then run '{start}'")
         } else {
             format!("it exited; see: {logs}")
@@ -471,6 +497,7 @@ impl Progress {
             return;
         }
 
+        // It must outlast its longest failed run.
         let lasted = self.failure.as_ref().map_or(Duration::ZERO, |failure| failure.lasted);
         let has_recovered = match &mut self.phase {
             Phase::Proving(trial) => trial.is_passed(&self.seen, steady, lasted),
@@ -482,11 +509,13 @@ impl Progress {
             }
         };
         if has_recovered {
-            let is_blamed = self.failure.take().is_none_or(|failure| failure.is_blamed);
-            self.phase = if is_blamed { Phase::Watched } else { Phase::Idle };
+            // A failure that had nothing to do with a change leaves nothing to watch.
+            let was_unrelated = self.failure.take().is_some_and(|failure| !failure.is_blamed);
+            self.phase = if was_unrelated { Phase::Idle } else { Phase::Watched };
             self.attempts = Attempts::default();
         }
 
+        // The longer it stays up, the fewer kinds of exit are blamed on the change.
         let watch = self.watch_time().max(WATCH);
         if matches!(self.phase, Phase::Watched) && steady >= watch {
             self.phase = Phase::Proven;
@@ -558,7 +587,7 @@ impl Progress {
     /// Returns the action that is due whatever the other holders do, if there is one.
     pub(super) fn start_or_signal(&mut self, now: Duration) -> Option<Action> {
         let Observation { condition, settings, .. } = &self.seen;
-        if self.attempts.is_in_flight {
+        if self.attempts.is_in_flight || now < self.attempts.next_at {
             return None;
         }
 
@@ -566,20 +595,18 @@ impl Progress {
             // A paused container gets its signal when it resumes.
             let has_process = condition.is_running()
                 || matches!(condition, Condition::Unhealthy | Condition::Changing);
-            let is_due = settings.on_rotation == OnRotation::Signal
-                && has_process
-                && self.seen.is_outdated()
-                && now >= self.attempts.next_at;
-            return is_due.then(|| self.attempt(Verb::Signal));
+            let needs_signal =
+                settings.on_rotation == OnRotation::Signal && self.seen.is_outdated();
+            return (needs_signal && has_process).then(|| self.attempt(Verb::Signal));
         }
 
-        let is_due = !condition.is_alive()
+        // Docker Swarm starts its own replacements.
+        let can_start = !condition.is_alive()
             && *condition != Condition::Removed
             && !settings.is_replaced
             && self.seen.missing_volume().is_none()
-            && !self.attempts.are_exhausted()
-            && now >= self.attempts.next_at;
-        is_due.then(|| self.attempt(Verb::Start))
+            && !self.attempts.are_exhausted();
+        can_start.then(|| self.attempt(Verb::Start))
     }
 
     fn attempt(&mut self, verb: Verb) -> Action {

@@ -18,7 +18,16 @@ const HOPEFUL_WAIT: Duration = Duration::from_secs(30);
 
 type Uses<'a> = BTreeMap<&'a str, VolumeUse>;
 
+/// A holder that could be restarted next.
+struct Candidate<'a> {
+    holder: &'a Progress,
+    /// Whether a failing holder depends on it.
+    is_needed: bool,
+    is_rollback: bool,
+}
+
 impl Restarts {
+    /// Lists each volume's holders. A stopped one is left out, unless Coffer expects it to run.
     pub(super) fn build_report(&self, dependencies: &Dependencies) -> Vec<VolumeUse> {
         let mounted = self.survey.mounted.iter();
         let mut uses: Uses<'_> =
@@ -31,7 +40,8 @@ impl Restarts {
             }
 
             let is_waiting = holder.awaits_restart() || matches!(holder.phase, Phase::Failing);
-            let dependency = self.awaited_dependency(key, dependencies).filter(|_| is_waiting);
+            let dependency =
+                if is_waiting { self.awaited_dependency(key, dependencies) } else { None };
             for (volume, mount) in &holder.seen.mounts {
                 let reported = self.describe(holder, volume, mount, dependency);
                 uses.entry(volume).or_default().holders.push(reported);
@@ -53,25 +63,30 @@ impl Restarts {
         let failing = self.holders.iter().filter(|(_, holder)| holder.failure.is_some());
         let needed: BTreeSet<_> = failing.flat_map(|(key, _)| dependencies.all_of(key)).collect();
 
-        // Those that fewer failures can hold back go first, or they would wait behind the others.
         let mut candidates = Vec::new();
         for key in self.holders.keys() {
             if let Some(holder) = self.restartable(key, dependencies) {
-                candidates.push((needed.contains(key.as_str()), self.is_rollback(holder), holder));
+                let is_needed = needed.contains(key.as_str());
+                candidates.push(Candidate {
+                    holder,
+                    is_needed,
+                    is_rollback: self.is_rollback(holder),
+                });
             }
         }
-        candidates.sort_by_key(|(is_needed, is_rollback, holder)| {
+
+        // Those that fewer failures can hold back go first, or they would wait behind the others.
+        candidates.sort_by_key(|Candidate { holder, is_needed, is_rollback }| {
             let turns = holder.seen.mounts.values().filter(|mount| mount.is_outdated()).count();
             (!is_needed, !is_rollback, turns)
         });
 
-        for (is_needed, is_rollback, holder) in candidates {
-            let mut changed: Vec<_> = uses
-                .iter_mut()
-                .filter(|(volume, _)| {
-                    holder.seen.mounts.get(**volume).is_some_and(Mount::is_outdated)
-                })
-                .collect();
+        for Candidate { holder, is_needed, is_rollback } in candidates {
+            let mounts = &holder.seen.mounts;
+            let mut changed: Vec<_> = uses.iter_mut().collect();
+            changed.retain(|(volume, _)| mounts.get(**volume).is_some_and(Mount::is_outdated));
+
+            // An earlier candidate already has the turn of one of its volumes.
             if changed.iter().any(|(_, usage)| usage.restart != Restart::Idle) {
                 continue;
             }
@@ -94,6 +109,7 @@ impl Restarts {
         changes.next() == Some(true) && changes.all(|is_proven| is_proven)
     }
 
+    /// Describes a holder's use of one volume. `dependency` must be restarted before it.
     fn describe(
         &self,
         holder: &Progress,
@@ -108,9 +124,8 @@ impl Restarts {
         let is_silent = !self.survey.answering.contains(&seen.kind);
         let awaits_restart =
             holder.awaits_restart() && (mount.is_outdated() || holder.lacks_network);
-        let missing_volume = seen
-            .missing_volume()
-            .filter(|_| awaits_restart && !is_silent && mount.missing_value.is_empty());
+        let may_lack_volume = awaits_restart && !is_silent && mount.missing_value.is_empty();
+        let missing_volume = if may_lack_volume { seen.missing_volume() } else { None };
 
         let mut reported = ReportedHolder {
             awaits_restart,
@@ -124,8 +139,9 @@ impl Restarts {
 
         // The details of each run are left out, or a crash loop would fill the managers' log.
         if let Some(mut failure) = self.describe_failure(holder, dependency.is_some()) {
-            // It counts as having tried the newest files if it never will.
-            if !failure.is_recovering && !shown.is_empty() || reported.held.is_empty() {
+            // If nothing will give it the newest files, report them as tried.
+            let is_stuck = !failure.is_recovering && !shown.is_empty();
+            if is_stuck || reported.held.is_empty() {
                 reported.held = mount.next.clone().unwrap_or_else(|| mount.share_of(shown));
             }
             failure.worked_with = replaced_versions(holder);
@@ -138,20 +154,12 @@ impl Restarts {
         // Only its opens say which of its files a container uses, unless Coffer notifies it.
         let is_unnotified =
             seen.kind == HolderKind::Container && on_rotation == OnRotation::Nothing;
-        if is_unnotified && !(is_silent && shown.is_empty()) {
+        let are_files_known = !is_silent || !shown.is_empty();
+        if is_unnotified && are_files_known {
             reported.held = mount.share_of(shown);
         }
 
-        reported.proof = match holder.phase {
-            Phase::Owed(_) | Phase::Proving(_) => Proof::Pending,
-            Phase::Watched if is_silent => Proof::Brief,
-            Phase::Proven if is_silent => Proof::None,
-            Phase::Watched if holder.steady(self.now) < holder.watch_time() => Proof::Brief,
-            Phase::Watched | Phase::Proven if on_rotation == OnRotation::Restart => Proof::Full,
-            Phase::Watched | Phase::Proven | Phase::Idle | Phase::Failing | Phase::Dismissed => {
-                Proof::None
-            }
-        };
+        reported.proof = self.proof_of(holder);
         if matches!(reported.proof, Proof::Brief | Proof::Full) {
             reported.image.clone_from(&seen.settings.image);
         }
@@ -168,48 +176,54 @@ impl Restarts {
         }
     }
 
-    fn describe_failure(&self, holder: &Progress, has_dependency: bool) -> Option<HolderFailure> {
-        let seen = &holder.seen;
-        let is_failing = matches!(holder.phase, Phase::Failing);
-
-        let (reason, is_recovering) = match self.start_problem(holder) {
-            Some(problem) => problem,
-            None if !is_failing => (holder.failure.as_ref()?.reason.clone(), true),
-            None => {
-                let is_retried = if seen.settings.on_rotation == OnRotation::Restart {
-                    has_dependency || holder.awaits_restart() && seen.missing_volume().is_none()
-                } else {
-                    seen.is_outdated() && seen.condition.is_alive()
-                };
-                let is_replaced = seen.is_outdated() && seen.condition == Condition::Replaced;
-                // It is about to be forgotten, or to run again.
-                let is_stopped = matches!(seen.condition, Condition::Stopped | Condition::Removed)
-                    || seen.condition == Condition::Vanished && seen.is_outdated();
-                (holder.failure.as_ref()?.reason.clone(), is_retried || is_replaced || is_stopped)
+    /// Returns how far a holder has proven its values. A full proof needs an engine that answers.
+    fn proof_of(&self, holder: &Progress) -> Proof {
+        let is_silent = !self.survey.answering.contains(&holder.seen.kind);
+        let is_restarted = holder.seen.settings.on_rotation == OnRotation::Restart;
+        match holder.phase {
+            Phase::Owed(_) | Phase::Proving(_) => Proof::Pending,
+            Phase::Watched if is_silent || holder.steady(self.now) < holder.watch_time() => {
+                Proof::Brief
             }
+            Phase::Watched | Phase::Proven if is_restarted && !is_silent => Proof::Full,
+            Phase::Watched | Phase::Proven | Phase::Idle | Phase::Failing | Phase::Dismissed => {
+                Proof::None
+            }
+        }
+    }
+
+    /// Describes why a holder is not running properly, or returns `None` if it is.
+    fn describe_failure(&self, holder: &Progress, has_dependency: bool) -> Option<HolderFailure> {
+        let is_failing = matches!(holder.phase, Phase::Failing);
+        let recorded = holder.failure.as_ref();
+
+        let problem = match self.start_problem(holder) {
+            Some(problem) => problem,
+            // In any other phase, it is already trying something new.
+            None if is_failing && !may_recover(holder, has_dependency) => {
+                lasting(&recorded?.reason)
+            }
+            None => passing(&recorded?.reason),
         };
 
-        let earlier = holder.failure.as_ref();
         Some(HolderFailure {
-            reason,
-            is_recovering,
-            is_blamed: earlier.is_none_or(|failure| failure.is_blamed),
-            is_repeated: earlier.is_some_and(|failure| failure.is_repeated || !is_failing),
-            is_down: !seen.condition.is_alive(),
-            ..HolderFailure::default()
+            is_blamed: recorded.is_none_or(|failure| failure.is_blamed),
+            is_repeated: recorded.is_some_and(|failure| failure.is_repeated || !is_failing),
+            is_down: !holder.seen.condition.is_alive(),
+            ..problem
         })
     }
 
     /// Says why a holder that Coffer owes a start is not running, and whether that should pass.
-    fn start_problem(&self, holder: &Progress) -> Option<(String, bool)> {
+    fn start_problem(&self, holder: &Progress) -> Option<HolderFailure> {
         let Progress { seen, attempts, .. } = holder;
         if !matches!(holder.phase, Phase::Owed(_)) {
             return None;
         }
         if seen.condition.is_alive() {
-            let error =
-                attempts.error.as_ref().filter(|_| seen.condition != Condition::Changing)?;
-            return Some((format!("it cannot be restarted: {error}"), false));
+            let error = attempts.error.as_ref()?;
+            let is_settled = seen.condition != Condition::Changing;
+            return is_settled.then(|| lasting(&format!("it cannot be restarted: {error}")));
         }
 
         // Every restart has a moment between the stop and the start.
@@ -221,17 +235,41 @@ impl Restarts {
         let cause =
             attempts.error.clone().unwrap_or_else(|| format!("see: {}", seen.logs_command()));
         Some(if attempts.are_exhausted() {
-            (format!("it is stopped, and Coffer has given up starting it; {cause}"), false)
+            lasting(&format!("it is stopped, and Coffer has given up starting it; {cause}"))
         } else if !self.survey.answering.contains(&seen.kind) {
-            ("it is stopped, and its engine does not answer".to_owned(), true)
+            passing("it is stopped, and its engine does not answer")
         } else if let Some(volume) = seen.missing_volume() {
-            (format!("it is stopped until volume {volume} is available"), steady < HOPEFUL_WAIT)
+            let reason = format!("it is stopped until volume {volume} is available");
+            if steady < HOPEFUL_WAIT { passing(&reason) } else { lasting(&reason) }
         } else if attempts.count >= HOPEFUL_ATTEMPTS {
-            (format!("it is stopped, and Coffer cannot start it; {cause}"), false)
+            lasting(&format!("it is stopped, and Coffer cannot start it; {cause}"))
         } else {
-            ("it is stopped, and has yet to start again".to_owned(), true)
+            passing("it is stopped, and has yet to start again")
         })
     }
+}
+
+/// Creates a failure that should end without an operator.
+fn passing(reason: &str) -> HolderFailure {
+    HolderFailure { is_recovering: true, ..lasting(reason) }
+}
+
+/// Creates a failure that waiting is unlikely to end.
+fn lasting(reason: &str) -> HolderFailure {
+    HolderFailure { reason: reason.to_owned(), ..HolderFailure::default() }
+}
+
+/// Returns whether a failing holder is about to get another try, or to be forgotten.
+fn may_recover(holder: &Progress, has_dependency: bool) -> bool {
+    let seen = &holder.seen;
+    let is_retried = if seen.settings.on_rotation == OnRotation::Restart {
+        has_dependency || (holder.awaits_restart() && seen.missing_volume().is_none())
+    } else {
+        seen.is_outdated() && seen.condition.is_alive()
+    };
+    let is_gone = matches!(seen.condition, Condition::Replaced | Condition::Vanished);
+    let is_stopped = matches!(seen.condition, Condition::Stopped | Condition::Removed);
+    is_retried || is_stopped || (is_gone && seen.is_outdated())
 }
 
 /// Returns the versions that a holder last ran on, where any of its volumes now has another.
