@@ -14,20 +14,20 @@ mod restart;
 mod rollout;
 mod volume;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::id::{NodeId, TaskId};
 use crate::limits::TASK_CHANGES_MAX;
 use crate::node::{Availability, Node, NodeStatus};
 use crate::service::task::{Task, TaskState};
-use crate::service::{Follow, Order, Service};
+use crate::service::{Follow, Order, Service, ServiceSpec};
 use crate::state::State;
 use crate::state::command::{NewTask, TaskChange};
 use crate::time::Timestamp;
 pub use drain::DrainTimers;
 pub use job::JobProgress;
-use placement::{Load, NodeEligibility, choose, eligibility, grace_deadline};
+use placement::{Load, NodeEligibility, eligibility, grace_deadline};
 pub use placement::{desired_tasks, runs_tasks};
 pub use problems::{ServiceProblems, service_problems};
 use rejected::{RejectingNodes, RejectionStreak};
@@ -43,23 +43,28 @@ pub struct Plan {
 
 /// Computes the next plan. `new_id` generates an ID for each new task.
 pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -> Plan {
-    let live = state.tasks().iter().filter(|task| !task.status.state.has_ended());
-    let live = live.filter(|task| state.volume_of(task).is_none());
+    // A volume's copy is stored as a task, but puts no load on its node.
+    let tasks = state.tasks().iter();
+    let live =
+        tasks.filter(|task| !task.status.state.has_ended() && state.volume_of(task).is_none());
     let available = state.nodes().filter(|node| {
-        node.status == NodeStatus::Ready && node.availability == Availability::Active
+        node.status == NodeStatus::Ready
+            && node.availability == Availability::Active
+            && runs_tasks(node)
     });
 
     let mut planner = Planner {
         state,
         now,
         new_id,
-        nodes: available.filter(|node| runs_tasks(node)).collect(),
+        nodes: available.collect(),
         load: Load::of(live.map(|task| task.node)),
         reservations: Reservations::of(state),
         rejecting: RejectingNodes::of(state, now),
         plan: Plan::default(),
     };
 
+    // Nothing in the state changes when a grace period ends, so that needs a timer.
     let deadlines = state.nodes().filter_map(|node| grace_deadline(node));
     for deadline in deadlines.filter(|deadline| now < *deadline) {
         planner.schedule_wakeup(deadline);
@@ -134,6 +139,15 @@ impl<'a> Slot<'a> {
     }
 }
 
+/// The live tasks of a slot, apart from those on nodes that are lost.
+#[derive(Default)]
+struct LiveTasks<'a> {
+    /// The tasks that should keep running, from oldest to newest.
+    staying: Vec<&'a Arc<Task>>,
+    /// Whether any other task has yet to stop.
+    has_stopping: bool,
+}
+
 struct Planner<'a> {
     state: &'a State,
     now: Timestamp,
@@ -147,14 +161,17 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    /// Plans the tasks of a service or a job, and the next step of its rolling update.
     fn plan_service(&mut self, service: &'a Arc<Service>) {
         let slots = self.slots(service);
         let live = slots.iter().flat_map(Slot::live);
         // A surplus task that still serves requests holds its node's port.
         let surplus = self.catalog_tasks(service).filter(|task| task.slot > service.spec.replicas);
         let mut service_load = Load::of(live.chain(surplus).map(|task| task.node));
+
         if service.spec.is_job() {
-            return self.plan_job(service, &slots, &mut service_load);
+            self.plan_job(service, &slots, &mut service_load);
+            return;
         }
 
         let reasons = self.replacement_reasons(service, &slots);
@@ -172,44 +189,43 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Finds the reasons to replace a service's tasks even if its spec has not changed.
     fn replacement_reasons(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
         let state = self.state;
         let spec = &service.spec;
         let tasks = slots.iter().flat_map(|slot| &slot.tasks);
+        let mut reasons = ReplacementReasons::default();
 
         // Nodes that run `cofferd` update a task's values in place, but a task on a stock engine
         // must be replaced.
-        let follows = match spec.task.follow {
-            _ if state.is_frozen(service.id) => false,
+        let replaces_for_values = match spec.task.follow {
             Follow::Restart => true,
             Follow::Live(_) => tasks.clone().any(|task| state.is_on_engine(task)),
             Follow::Pinned => false,
         };
-        let held =
-            follows.then(|| (state.initial_versions(service), state.values_changed_at(&spec.task)));
-
-        let is_live = follows && matches!(spec.task.follow, Follow::Live(_));
-        let is_constrained =
-            !spec.placement.constraints.is_empty() || !spec.placement.platforms.is_empty();
-        let mut live = BTreeSet::new();
-        let mut misfits = BTreeSet::new();
-        for task in tasks {
-            if is_live && !state.is_on_engine(task) {
-                live.insert(task.id);
-            }
-            if is_constrained
-                && self.eligibility_for(service, task.node) == NodeEligibility::Unsuitable
-            {
-                misfits.insert(task.id);
+        if replaces_for_values && !state.is_frozen(service.id) {
+            reasons.held =
+                Some((state.initial_versions(service), state.values_changed_at(&spec.task)));
+            if matches!(spec.task.follow, Follow::Live(_)) {
+                let updated_in_place = tasks.clone().filter(|task| !state.is_on_engine(task));
+                reasons.live = updated_in_place.map(|task| task.id).collect();
             }
         }
 
-        ReplacementReasons { held, live, misfits }
+        if !spec.placement.constraints.is_empty() || !spec.placement.platforms.is_empty() {
+            let misfits = tasks.filter(|task| {
+                self.eligibility_for(service, task.node) == NodeEligibility::Unsuitable
+            });
+            reasons.misfits = misfits.map(|task| task.id).collect();
+        }
+        reasons
     }
 
     /// Returns the slots that should have a task, and discards the tasks in all other slots.
     fn slots(&mut self, service: &Service) -> Vec<Slot<'a>> {
         let spec = &service.spec;
+
+        // The key is a slot's number and node. A global service's slots all have the number 0.
         let mut by_slot: BTreeMap<(u64, Option<NodeId>), Vec<&'a Arc<Task>>> = BTreeMap::new();
         if spec.is_global() {
             let suitable = self.nodes.iter().filter(|node| spec.admits(node));
@@ -221,15 +237,9 @@ impl<'a> Planner<'a> {
         let spare = self.surplus_task_to_keep(service);
         for task in self.state.tasks().of_service(service.id) {
             let node = spec.is_global().then_some(task.node);
-            // Keep a global job's tasks even if their node is unavailable. Otherwise, the job would
-            // run again when the node returns.
-            let stays = || {
-                self.eligibility_for(service, task.node) == NodeEligibility::Keeps
-                    || spec.is_job() && self.state.node(task.node).is_some()
-            };
             if let Some(tasks) = by_slot.get_mut(&(task.slot, node)) {
                 tasks.push(task);
-            } else if spec.is_global() && task.slot == 0 && stays() {
+            } else if spec.is_global() && task.slot == 0 && self.keeps_slot(service, task.node) {
                 by_slot.insert((0, node), vec![task]);
             } else if spare != Some(task.id) {
                 self.discard(task);
@@ -241,6 +251,13 @@ impl<'a> Planner<'a> {
             Slot { number, node, tasks }
         });
         slots.collect()
+    }
+
+    /// Returns whether a global service keeps its slot on a node that accepts no new tasks.
+    fn keeps_slot(&self, service: &Service, node: NodeId) -> bool {
+        // A job keeps its tasks on an unavailable node, or it would run again when that returns.
+        let is_job_record = service.spec.is_job() && self.state.node(node).is_some();
+        is_job_record || self.eligibility_for(service, node) == NodeEligibility::Keeps
     }
 
     /// Returns the tasks to which clients of the catalog may be sending requests.
@@ -273,6 +290,7 @@ impl<'a> Planner<'a> {
         eligibility(node, Some(&service.spec), self.now)
     }
 
+    /// Fills a slot if it is empty, and starts to update it if it is outdated and it is its turn.
     fn plan_slot(
         &mut self,
         service: &Service,
@@ -282,18 +300,21 @@ impl<'a> Planner<'a> {
     ) {
         self.trim_history(service, &slot.tasks);
 
-        let (staying, is_ending) = self.classify_tasks(service, slot);
-        let Some((newest, older)) = staying.split_last() else {
+        let live = self.evict_tasks(service, slot);
+        let Some((newest, older)) = live.staying.split_last() else {
             // Start the next task only after the previous ones have stopped.
-            if !is_ending {
+            if !live.has_stopping {
                 self.fill_slot(service, slot, service_load);
             }
             return;
         };
 
+        // A start-first update keeps the older tasks until the newest one runs.
         let is_running = newest.status.state == TaskState::Running;
-        for task in older.iter().filter(|_| is_running) {
-            self.set_desired_state(task, TaskState::Shutdown);
+        if is_running {
+            for task in older {
+                self.set_desired_state(task, TaskState::Shutdown);
+            }
         }
 
         if !rollout.is_old(newest) || rollout.capacity == 0 {
@@ -312,14 +333,14 @@ impl<'a> Planner<'a> {
         };
 
         // If no node has room for a second task, let another slot be updated instead.
-        rollout.capacity = rollout.capacity.saturating_sub(has_begun.into());
+        if has_begun {
+            rollout.capacity = rollout.capacity.saturating_sub(1);
+        }
     }
 
-    /// Returns the tasks that should keep running on their nodes, and whether any others are still
-    /// stopping.
-    fn classify_tasks(&mut self, service: &Service, slot: &Slot<'a>) -> (Vec<&'a Arc<Task>>, bool) {
-        let mut staying = Vec::new();
-        let mut is_ending = false;
+    /// Stops or gives up the tasks whose nodes can no longer run them, and sorts out the rest.
+    fn evict_tasks(&mut self, service: &Service, slot: &Slot<'a>) -> LiveTasks<'a> {
+        let mut live = LiveTasks::default();
         for task in slot.live() {
             match self.eligibility_for(service, task.node) {
                 NodeEligibility::Gone if !self.state.is_awaited_by_rotation(task) => {
@@ -331,19 +352,15 @@ impl<'a> Planner<'a> {
                 }
                 NodeEligibility::Draining => {
                     self.set_desired_state(task, TaskState::Shutdown);
-                    is_ending = true;
+                    live.has_stopping = true;
                 }
-                NodeEligibility::Accepts | NodeEligibility::Keeps | NodeEligibility::Unsuitable
-                    if task.desired > TaskState::Running =>
-                {
-                    is_ending = true;
-                }
+                _ if task.desired > TaskState::Running => live.has_stopping = true,
                 NodeEligibility::Accepts | NodeEligibility::Keeps | NodeEligibility::Unsuitable => {
-                    staying.push(task);
+                    live.staying.push(task);
                 }
             }
         }
-        (staying, is_ending)
+        live
     }
 
     /// Removes finished tasks beyond the history limit.
@@ -391,7 +408,7 @@ impl<'a> Planner<'a> {
         Some(next.attempt)
     }
 
-    /// Creates a task on a suitable node. If there is none, the slot stays empty.
+    /// Creates a task on a suitable node. Returns false if there is none, or if the plan is full.
     fn create(
         &mut self,
         service: &Service,
@@ -406,23 +423,11 @@ impl<'a> Planner<'a> {
 
         let spec = &service.spec;
         let node = match slot.node {
-            Some(id) => self
-                .nodes
-                .iter()
-                .find(|node| node.id == id)
-                .filter(|node| {
-                    self.reservations.shortage(node, &spec.task).is_none() && spec.admits(node)
-                })
-                .map(|node| node.id),
-            None => choose(
-                &self.nodes,
-                spec,
-                service_load,
-                &self.load,
-                &self.reservations,
-                streak,
-                &self.rejecting,
-            ),
+            // A global service's slot is tied to its node.
+            Some(id) => {
+                self.nodes.iter().any(|node| node.id == id && self.fits(node, spec)).then_some(id)
+            }
+            None => self.choose_node(spec, service_load, streak),
         };
         let Some(node) = node else { return false };
 
@@ -435,6 +440,12 @@ impl<'a> Planner<'a> {
         let new = NewTask { id, service: service.id, slot: slot.number, node, attempt, beside };
         self.push(TaskChange::Create(new));
         true
+    }
+
+    /// Returns whether a node meets a service's requirements, and has room for another of its
+    /// tasks.
+    fn fits(&self, node: &Node, spec: &ServiceSpec) -> bool {
+        spec.admits(node) && self.reservations.shortage(node, &spec.task).is_none()
     }
 
     /// Discards the tasks of removed services.

@@ -51,6 +51,7 @@ pub struct JobProgress {
 }
 
 impl JobProgress {
+    /// Counts the outcomes of a job's slots.
     pub fn of(state: &State, job: &Service) -> Self {
         let mut slots: BTreeMap<(u64, Option<NodeId>), Vec<&Arc<Task>>> = BTreeMap::new();
         for task in state.tasks().of_service(job.id) {
@@ -59,7 +60,7 @@ impl JobProgress {
         }
 
         let mut progress = Self { desired: desired_tasks(state, job), ..Self::default() };
-        for ((_, node), mut tasks) in slots {
+        for ((_, global_node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));
             let stage = stage(job, &tasks);
             match stage {
@@ -70,15 +71,15 @@ impl JobProgress {
 
             // In a global job, a node that accepts no new tasks still counts toward the total if it
             // has a running or finished task.
-            let Some(node) = node else { continue };
-            let node = state.node(node).map(Arc::as_ref);
-            let is_open =
+            let Some(node_id) = global_node else { continue };
+            let node = state.node(node_id).map(Arc::as_ref);
+            let accepts_tasks =
                 eligibility(node, Some(&job.spec), state.clock()) == NodeEligibility::Accepts;
             let is_finished = matches!(stage, Stage::Completed | Stage::Failed);
             let is_running = tasks
                 .iter()
                 .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
-            if !is_open && (is_running || is_finished) {
+            if !accepts_tasks && (is_running || is_finished) {
                 progress.desired = progress.desired.saturating_add(1);
             }
         }
@@ -97,39 +98,38 @@ impl<'a> Planner<'a> {
     /// Plans a job, starting its slots in order. Tasks from an earlier run are stopped, and count
     /// as running until they exit.
     pub(super) fn plan_job(&mut self, job: &Service, slots: &[Slot<'a>], service_load: &mut Load) {
-        let is_busy = |slot: &&Slot<'_>| {
-            stage(job, &slot.tasks) == Stage::Active
-                || slot.live().any(|task| {
-                    !matches!(
-                        self.eligibility_for(job, task.node),
-                        NodeEligibility::Lost | NodeEligibility::Gone
-                    )
-                })
-        };
-        let busy = saturate::<u64>(slots.iter().filter(is_busy).count());
-        let max = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
-        let mut capacity = max.saturating_sub(busy);
+        // A global job runs on all of its nodes at once.
+        let concurrency = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
+        let mut busy = saturate::<u64>(slots.iter().filter(|slot| self.is_busy(job, slot)).count());
 
         let is_paused = self.state.is_run_paused(job);
         for slot in slots {
             self.trim_history(job, &slot.tasks);
-            let (staying, is_ending) = self.classify_tasks(job, slot);
-            for task in &staying {
+            let live = self.evict_tasks(job, slot);
+            for task in &live.staying {
                 self.stop_if_old(job, task);
             }
-
-            if !staying.is_empty() || is_ending || is_paused {
+            if is_paused || live.has_stopping || !live.staying.is_empty() {
                 continue;
             }
+
             match stage(job, &slot.tasks) {
-                Stage::Active => drop(self.fill_slot(job, slot, service_load)),
-                Stage::Open if capacity > 0 => {
+                // A slot that awaits a retry already counts as busy.
+                Stage::Active => _ = self.fill_slot(job, slot, service_load),
+                Stage::Open if busy < concurrency => {
                     let has_started = self.fill_slot(job, slot, service_load);
-                    capacity = capacity.saturating_sub(has_started.into());
+                    busy = busy.saturating_add(u64::from(has_started));
                 }
                 Stage::Open | Stage::Completed | Stage::Failed => {}
             }
         }
+    }
+
+    /// Returns whether a slot counts against the job's concurrency.
+    fn is_busy(&self, job: &Service, slot: &Slot<'_>) -> bool {
+        let mut nodes = slot.live().map(|task| self.eligibility_for(job, task.node));
+        stage(job, &slot.tasks) == Stage::Active
+            || nodes.any(|node| !matches!(node, NodeEligibility::Lost | NodeEligibility::Gone))
     }
 
     fn stop_if_old(&mut self, job: &Service, task: &Task) {

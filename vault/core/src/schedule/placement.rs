@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::rejected::{RejectingNodes, RejectionStreak};
+use super::Planner;
+use super::rejected::RejectionStreak;
 use super::resources::{Reservations, Shortage, has_claim};
 use crate::id::NodeId;
 use crate::limits::NODE_LOST_SECS;
@@ -47,7 +48,7 @@ pub(super) fn grace_deadline(node: &Node) -> Option<Timestamp> {
         && node.availability != Availability::Drain;
     let down_secs = node.trust.last_seen_secs;
     (node.status == NodeStatus::Down && is_expected_back && down_secs > 0)
-        .then(|| Timestamp::from_nanos(down_secs.saturating_mul(1_000_000_000)).plus(GRACE_NS))
+        .then(|| Timestamp::from_secs(down_secs).plus(GRACE_NS))
 }
 
 /// Returns a node's eligibility for a service's tasks. `service` is `None` if it has been removed.
@@ -60,11 +61,13 @@ pub(super) fn eligibility(
     if grace_deadline(node).is_some_and(|deadline| now < deadline) {
         return NodeEligibility::Keeps;
     }
+
     match (node.status, node.availability) {
         (NodeStatus::Down | NodeStatus::Unknown, _) => {
-            let heard_secs = node.trust.last_seen_secs;
+            // A time of 0 means that none has been recorded.
+            let seen_secs = node.trust.last_seen_secs;
             let has_timed_out =
-                heard_secs > 0 && heard_secs.saturating_add(NODE_LOST_SECS) <= now.secs();
+                seen_secs > 0 && now.secs().saturating_sub(seen_secs) >= NODE_LOST_SECS;
             if has_timed_out { NodeEligibility::Gone } else { NodeEligibility::Lost }
         }
         // The node is reachable, but no longer runs tasks.
@@ -164,26 +167,45 @@ impl Blocker {
 /// Returns why no node can accept another task of a service, or `None` if one can or the service
 /// has all its tasks.
 pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) -> Option<String> {
-    let spec = Some(&service.spec);
-    let now = state.clock();
-    let reservations = if has_claim(&service.spec.task) {
-        Reservations::of(state)
-    } else {
-        Reservations::default()
-    };
-    let tasks = state.tasks().of_service(service.id);
-    let service_load =
-        Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
+    let blocked = blocked_nodes(state, service)?;
 
-    let mut counts: BTreeMap<Blocker, usize> = BTreeMap::new();
+    // Report nothing if the service has all its tasks and the blocker affects only new ones. Its
+    // own tasks may be what is using up the resources, and running tasks do not need a responsive
+    // engine.
+    let affects_only_new = blocked.keys().any(|blocker| blocker.is_for_next_task());
+    if blocked.is_empty() || (affects_only_new && current_tasks(state, service) >= desired) {
+        return None;
+    }
+
+    let reasons: Vec<_> =
+        blocked.iter().map(|(blocker, nodes)| blocker.describe(nodes.len())).collect();
+    let message = format!("no suitable node ({})", reasons.join("; "));
+    Some(match blocked.get(&Blocker::Unconfirmed).and_then(|nodes| nodes.first()) {
+        Some(id) => format!(
+            "{message}. This service's tasks read secrets. If you have verified the node's hostname and labels, run: coffer node confirm {id}"
+        ),
+        None => message,
+    })
+}
+
+/// Groups the nodes by what keeps a service's next task off them. Returns `None` if the service is
+/// replicated and a node can take that task.
+fn blocked_nodes(state: &State, service: &Service) -> Option<BTreeMap<Blocker, Vec<NodeId>>> {
+    let spec = &service.spec;
+    // Adding up the reservations visits every task, so skip it if this service reserves nothing.
+    let reservations =
+        if has_claim(&spec.task) { Reservations::of(state) } else { Reservations::default() };
+    let live = state.tasks().of_service(service.id).filter(|task| !task.status.state.has_ended());
+    let service_load = Load::of(live.map(|task| task.node));
+
+    let mut blocked = BTreeMap::<_, Vec<_>>::new();
     let mut is_placeable = false;
-    let mut unconfirmed = None;
     for node in state.nodes() {
-        let is_full = service_load.is_full(node.id, service.spec.placement.max_per_node);
-        let blocker = match eligibility(Some(node), spec, now) {
+        let is_full = service_load.is_full(node.id, spec.placement.max_per_node);
+        let blocker = match eligibility(Some(node), Some(spec), state.clock()) {
             NodeEligibility::Accepts if is_full => Blocker::Full,
-            NodeEligibility::Accepts => match reservations.shortage(node, &service.spec.task) {
-                None if service.spec.is_global() => {
+            NodeEligibility::Accepts => match reservations.shortage(node, &spec.task) {
+                None if spec.is_global() => {
                     is_placeable = true;
                     continue;
                 }
@@ -192,50 +214,30 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
                 Some(Shortage::Port) => Blocker::Port,
                 Some(Shortage::Engine) => Blocker::SilentEngine,
             },
-            NodeEligibility::Unsuitable => Blocker::of_unsuitable(node, &service.spec),
+            NodeEligibility::Unsuitable => Blocker::of_unsuitable(node, spec),
             NodeEligibility::Keeps
             | NodeEligibility::Draining
             | NodeEligibility::Lost
             | NodeEligibility::Gone => Blocker::Closed,
         };
-
-        if blocker == Blocker::Unconfirmed {
-            unconfirmed.get_or_insert(node.id);
-        }
-        let count = counts.entry(blocker).or_default();
-        *count = count.saturating_add(1);
+        blocked.entry(blocker).or_default().push(node.id);
     }
 
     if is_placeable {
         // This global service can run on at least one node, so report only the nodes whose engine
         // is not responding. Those matter because a global service's tasks cannot move to another
         // node.
-        counts.retain(|blocker, _| *blocker == Blocker::SilentEngine);
-        unconfirmed = None;
+        blocked.retain(|blocker, _| *blocker == Blocker::SilentEngine);
     }
+    Some(blocked)
+}
 
-    // With start-first updates, new tasks run alongside the old ones, so the old ones do not count.
-    let is_start_first = service.spec.update.order == Order::StartFirst;
-    let live = state.tasks().of_service(service.id).filter(|task| {
-        !task.status.state.has_ended() && (!is_start_first || task.spec_index == service.spec_index)
-    });
-    let has_all = saturate::<u64>(live.count()) >= desired;
-    // Report nothing if the service has all its tasks and the obstacle affects only new ones. Its
-    // own tasks may be what is using up the resources, and running tasks do not need a responsive
-    // engine.
-    if counts.is_empty() || has_all && counts.keys().any(|blocker| blocker.is_for_next_task()) {
-        return None;
-    }
-
-    let reasons: Vec<_> =
-        counts.into_iter().map(|(blocker, count)| blocker.describe(count)).collect();
-    let message = format!("no suitable node ({})", reasons.join("; "));
-    Some(match unconfirmed {
-        Some(id) => format!(
-            "{message}. This service's tasks read secrets. If you have verified the node's hostname and labels, run: coffer node confirm {id}"
-        ),
-        None => message,
-    })
+/// Counts a service's live tasks. With start-first updates, new tasks run alongside the old ones,
+/// so the old ones do not count.
+fn current_tasks(state: &State, service: &Service) -> u64 {
+    let counts_old = service.spec.update.order != Order::StartFirst;
+    let live = state.tasks().of_service(service.id).filter(|task| !task.status.state.has_ended());
+    saturate(live.filter(|task| counts_old || task.spec_index == service.spec_index).count())
 }
 
 /// The number of running or pending tasks on each node.
@@ -265,45 +267,43 @@ impl Load {
     }
 }
 
-/// Chooses the node for the next task. Each placement preference in turn narrows the candidates to
-/// the group of nodes that runs the fewest of the service's tasks. Within that group, the node with
-/// the fewest of those tasks is chosen, with total load as the tie-breaker.
-///
-/// If the tasks read secrets, unconfirmed engine labels are ignored, so that a node cannot attract
-/// secrets by choosing its own group. Such a node is a candidate in every group.
-pub(super) fn choose(
-    nodes: &[&Arc<Node>],
-    service: &ServiceSpec,
-    service_load: &Load,
-    total_load: &Load,
-    reservations: &Reservations,
-    streak: &RejectionStreak,
-    rejecting: &RejectingNodes,
-) -> Option<NodeId> {
-    let available = nodes.iter().filter(|node| {
-        service.admits(node)
-            && !service_load.is_full(node.id, service.placement.max_per_node)
-            && reservations.shortage(node, &service.task).is_none()
-    });
-    let mut candidates: Vec<_> = available.collect();
-    streak.narrow(rejecting, &mut candidates);
+impl Planner<'_> {
+    /// Chooses the node for the next task. Each placement preference in turn narrows the candidates
+    /// to the group of nodes that runs the fewest of the service's tasks. Within that group, the
+    /// node with the fewest of those tasks is chosen, with total load as the tie-breaker.
+    ///
+    /// If the tasks read secrets, unconfirmed engine labels are ignored, so that a node cannot
+    /// attract secrets by choosing its own group. Such a node is a candidate in every group.
+    pub(super) fn choose_node(
+        &self,
+        service: &ServiceSpec,
+        service_load: &Load,
+        streak: &RejectionStreak,
+    ) -> Option<NodeId> {
+        let mut candidates: Vec<_> = self.nodes.iter().collect();
+        candidates.retain(|node| {
+            self.fits(node, service)
+                && !service_load.is_full(node.id, service.placement.max_per_node)
+        });
+        streak.narrow(&self.rejecting, &mut candidates);
 
-    for preference in &service.placement.preferences {
-        let has_group =
-            |node: &Node| !service.task.reads_secrets() || preference.is_confirmed_for(node);
-        let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
-        for node in candidates.iter().filter(|node| has_group(node)) {
-            let count = groups.entry(preference.group(node)).or_default();
-            *count = count.saturating_add(service_load.tasks_on(node.id));
+        for preference in &service.placement.preferences {
+            let has_group =
+                |node: &Node| !service.task.reads_secrets() || preference.is_confirmed_for(node);
+            let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
+            for node in candidates.iter().filter(|node| has_group(node)) {
+                let count = groups.entry(preference.group(node)).or_default();
+                *count = count.saturating_add(service_load.tasks_on(node.id));
+            }
+
+            let least_loaded = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
+            let Some((least_loaded, _)) = least_loaded else { continue };
+            candidates.retain(|node| !has_group(node) || preference.group(node) == least_loaded);
         }
 
-        let least_loaded = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
-        let Some((least_loaded, _)) = least_loaded else { continue };
-        candidates.retain(|node| !has_group(node) || preference.group(node) == least_loaded);
+        let ids = candidates.iter().map(|node| node.id);
+        ids.min_by_key(|id| (service_load.tasks_on(*id), self.load.tasks_on(*id), *id))
     }
-
-    let ids = candidates.iter().map(|node| node.id);
-    ids.min_by_key(|id| (service_load.tasks_on(*id), total_load.tasks_on(*id), *id))
 }
 
 #[cfg(test)]

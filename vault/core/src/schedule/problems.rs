@@ -82,9 +82,7 @@ fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<Desi
 
 /// Returns when a node last came up, went down or was updated.
 fn changed_at(node: &Node) -> Timestamp {
-    let status_changed_at =
-        Timestamp::from_nanos(node.trust.last_seen_secs.saturating_mul(1_000_000_000));
-    status_changed_at.max(node.meta.updated_at)
+    Timestamp::from_secs(node.trust.last_seen_secs).max(node.meta.updated_at)
 }
 
 impl DesiredSlot<'_> {
@@ -110,6 +108,7 @@ impl DesiredSlot<'_> {
             && !self.is_finished()
     }
 
+    /// Returns whether the slot has lacked a running task for longer than a restart should take.
     fn has_been_empty_too_long(&self, state: &State, now: Timestamp) -> bool {
         let mut since = self.since;
         let mut timeout_ns = TASK_MISSING_NS;
@@ -126,6 +125,7 @@ impl DesiredSlot<'_> {
             } else if task.status.state == TaskState::Running {
                 return false;
             } else {
+                // The task is still starting, which may take longer.
                 timeout_ns = self.start_ns();
                 task.created_at
             };

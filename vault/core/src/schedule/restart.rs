@@ -45,7 +45,8 @@ pub(super) fn next_attempt(
         (_, RestartCondition::Never) => false,
     };
 
-    let ran_ns = task.started.map_or(0, |started| ended_at.nanos().saturating_sub(started.nanos()));
+    // A task that outlasted the window starts the count again. For both settings, 0 means no limit.
+    let ran_ns = task.started.map_or(0, |started| ended_at.since(started));
     let is_new_window = policy.window_ns > 0 && ran_ns >= policy.window_ns;
     let attempt = match policy.attempts_max {
         0 => 0,
@@ -53,8 +54,8 @@ pub(super) fn next_attempt(
         _ => task.attempt.saturating_add(1),
     };
 
-    (should_restart && attempt <= policy.attempts_max)
-        .then(|| NextAttempt { due: ended_at.plus(delay_ns(policy, rejected)), attempt })
+    let due = ended_at.plus(delay_ns(policy, rejected));
+    (should_restart && attempt <= policy.attempts_max).then_some(NextAttempt { due, attempt })
 }
 
 #[cfg(test)]

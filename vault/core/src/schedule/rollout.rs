@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Slot;
 use crate::id::TaskId;
+use crate::number::saturate;
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::{
     Cause, FailureAction, Follow, PERMILLE, Progress, RestartCondition, Service, Update,
@@ -13,6 +14,7 @@ use crate::state::command::UpdateTransition;
 use crate::time::Timestamp;
 
 /// Reasons to replace tasks other than a spec change.
+#[derive(Default)]
 pub(super) struct ReplacementReasons {
     /// The versions that tasks should hold and when those last changed. Set only if new versions
     /// require replacing tasks.
@@ -60,14 +62,17 @@ impl<'a> Rollout<'a> {
         let update = service.update.as_ref();
         let is_rollback = update.is_some_and(|update| update.cause == Cause::Rollback);
         let rules = if is_rollback { service.spec.rollback } else { service.spec.update };
+
         let mut rollout =
             Self { service, reasons, rules, capacity: 0, transition: None, wake_at: None };
         let summary = rollout.summarize(slots, update.map_or(0, |update| update.since), now);
+
         match update {
             Some(update) if update.is_in_progress() => {
                 rollout.advance(update, &summary, now);
                 rollout.wait_for_first_task(update, slots, now);
             }
+            // A paused update stays paused until there are new values to try.
             Some(update)
                 if update.progress == Progress::Paused && !rollout.has_new_values(update) => {}
             _ => rollout.transition = (summary.old > 0).then_some(UpdateTransition::Begin),
@@ -90,10 +95,12 @@ impl<'a> Rollout<'a> {
         self.reasons.held.as_ref().is_some_and(|(_, changed_at)| *changed_at > paused_at)
     }
 
+    /// Pauses, rolls back or finishes an update, and sets how many more slots it may change.
     fn advance(&mut self, update: &Update, summary: &SlotSummary, now: Timestamp) {
-        let permille = summary.failures.saturating_mul(PERMILLE.into());
+        // Compare the share of failures with the allowed one, without dividing.
+        let failed = summary.failures.saturating_mul(PERMILLE.into());
         let allowed = summary.slots.saturating_mul(self.rules.failures_permille.into());
-        let must_stop = permille > allowed && self.rules.on_failure != FailureAction::Continue;
+        let must_stop = failed > allowed && self.rules.on_failure != FailureAction::Continue;
         if must_stop && let Some(task) = summary.last_failure {
             // Do not roll back automatically if this update is itself a rollback, or if it was
             // caused by a new secret version, which other services may also be using.
@@ -118,6 +125,7 @@ impl<'a> Rollout<'a> {
             }
         }
 
+        // As in Swarm, a parallelism of 0 updates all slots at once.
         self.capacity = match self.rules.parallelism {
             0 => u64::MAX,
             max => max.saturating_sub(summary.changing),
@@ -135,24 +143,19 @@ impl<'a> Rollout<'a> {
             return;
         }
 
-        let newest = || slots.iter().filter_map(|slot| slot.tasks.last());
-        let running =
-            newest().filter(|task| task.status.state == TaskState::Running && !self.is_old(task));
-        let will_restart = spec.restart.retries_forever();
-        let proven_at = running
-            .filter_map(|task| task.started)
-            .min()
-            .map(|started| started.plus(self.rules.monitor_ns));
+        let newest = slots.iter().filter_map(|slot| slot.tasks.last());
+        let has_failed_slot = newest.clone().any(|task| task.status.state == TaskState::Failed);
+        let updated =
+            newest.filter(|task| task.status.state == TaskState::Running && !self.is_old(task));
 
-        match proven_at {
-            Some(time) if time > now => {
+        if let Some(first_start) = updated.filter_map(|task| task.started).min() {
+            let proven_at = first_start.plus(self.rules.monitor_ns);
+            if now < proven_at {
                 self.capacity = 0;
-                self.schedule_wakeup(time);
+                self.schedule_wakeup(proven_at);
             }
-            None if will_restart && newest().any(|task| task.status.state == TaskState::Failed) => {
-                self.capacity = 0;
-            }
-            _ => {}
+        } else if has_failed_slot && spec.restart.retries_forever() {
+            self.capacity = 0;
         }
     }
 
@@ -160,10 +163,10 @@ impl<'a> Rollout<'a> {
         self.wake_at = Some(self.wake_at.map_or(time, |before| before.min(time)));
     }
 
+    /// Counts the slots by their progress. Tasks created after log index `since` are the update's.
     fn summarize(&mut self, slots: &[Slot<'_>], since: u64, now: Timestamp) -> SlotSummary {
-        let mut summary = SlotSummary::default();
+        let mut summary = SlotSummary { slots: saturate(slots.len()), ..SlotSummary::default() };
         for slot in slots {
-            summary.slots = summary.slots.saturating_add(1);
             let new_tasks = slot.tasks.iter().filter(|task| task.created_index > since);
             for task in new_tasks.filter(|task| self.has_failed(task)) {
                 summary.failures = summary.failures.saturating_add(1);

@@ -10,11 +10,11 @@ use crate::service::task::TaskState;
 use crate::state::command::{NewTask, TaskChange};
 
 impl Planner<'_> {
+    /// Creates a copy on each node that lacks one, and retires the copies that are displaced.
     pub(super) fn plan_volume(&mut self, volume: &Service) {
         let state = self.state;
-        let placed = state
-            .nodes()
-            .filter(|node| node.status == NodeStatus::Ready && volume.spec.admits(node));
+        let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
+        let placed = ready.filter(|node| volume.spec.admits(node));
         let mut missing: BTreeSet<_> = placed.map(|node| node.id).collect();
 
         for copy in state.tasks().of_service(volume.id) {
@@ -25,7 +25,9 @@ impl Planner<'_> {
             } else if is_placed_again || state.node(copy.node).is_none() {
                 // The next copy takes over the files, since the node was not told to remove them.
                 self.push(TaskChange::Orphan(copy.id));
-            } else if !missing.remove(&copy.node) && state.is_displaced(copy) {
+            } else if missing.contains(&copy.node) {
+                missing.remove(&copy.node);
+            } else if state.is_displaced(copy) {
                 self.set_desired_state(copy, TaskState::Shutdown);
             }
         }
