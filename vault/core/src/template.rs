@@ -13,6 +13,7 @@ mod value;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::id::TaskId;
 use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_QUICK_WORK_MAX, TEMPLATE_WORK_MAX};
@@ -205,36 +206,34 @@ pub fn render_text(
 }
 
 impl TemplateData<'_> {
+    /// Builds the value of `.`, with the same fields as in Swarm.
     fn value(&self) -> Value {
         let Self { task, facts, node_id, hostname, os, architecture } = *self;
         let is_global = facts.slot == 0;
         let slot = if is_global { node_id.to_owned() } else { facts.slot.to_string() };
-        let name = format!("{}.{slot}.{task}", facts.service_name);
 
         let labels = facts.labels.as_map().iter();
-        let labels = labels.map(|(key, value)| (key.clone(), Value::text(value.as_str())));
-        let platform =
-            [("Architecture", Value::text(architecture)), ("OS", Value::text(os))].to_vec();
-
-        let service = [
-            ("ID", Value::text(facts.service.to_string())),
+        let labels = labels.map(|(key, value)| (key.clone(), Value::text(value))).collect();
+        let service = Value::record([
+            ("ID", Value::text(facts.service.as_str())),
             ("Name", Value::text(facts.service_name.as_str())),
-            ("Labels", Value::Map(labels.collect::<BTreeMap<_, _>>().into())),
-        ];
-        let node = [
+            ("Labels", Value::Map(Arc::new(labels))),
+        ]);
+
+        let platform = [("Architecture", Value::text(architecture)), ("OS", Value::text(os))];
+        let node = Value::record([
             ("ID", Value::text(node_id)),
             ("Hostname", Value::text(hostname)),
-            ("Platform", Value::Record(platform.into())),
-        ];
-        let task = [
-            ("ID", Value::text(task.to_string())),
-            ("Name", Value::text(name)),
-            ("Slot", Value::text(slot)),
-        ];
+            ("Platform", Value::record(platform)),
+        ]);
 
-        let parts = [("Service", service), ("Node", node), ("Task", task)];
-        let parts = parts.map(|(name, fields)| (name, Value::Record(fields.to_vec().into())));
-        Value::Record(parts.to_vec().into())
+        let task = Value::record([
+            ("ID", Value::text(task.as_str())),
+            ("Name", Value::text(format!("{}.{slot}.{task}", facts.service_name))),
+            ("Slot", Value::text(slot)),
+        ]);
+
+        Value::record([("Service", service), ("Node", node), ("Task", task)])
     }
 }
 

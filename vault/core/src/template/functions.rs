@@ -1,8 +1,8 @@
 //! Go's built-in template functions that depend only on their arguments, plus Swarm's `join`.
 
 use std::cmp::Ordering;
-use std::fmt::Write as _;
 
+use data_encoding::HEXLOWER;
 use serde_json::Value as Json;
 
 use super::value::{Value, json_entries};
@@ -66,9 +66,7 @@ impl Function {
             _ => return None,
         })
     }
-}
 
-impl Function {
     /// Returns the external lookup that the function performs, if any.
     pub(super) fn lookup(self) -> Option<TemplateLookup> {
         let lookups = [
@@ -80,6 +78,7 @@ impl Function {
     }
 }
 
+/// Calls a function that depends only on its arguments.
 pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault> {
     match function {
         Function::Not => single_argument(values).map(|value| Value::Bool(!value.is_true())),
@@ -87,10 +86,7 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::Index => index(values),
         Function::Slice => slice(values),
         Function::Print => Ok(Value::text(print(values))),
-        Function::Println => {
-            let words: Vec<_> = values.iter().map(print_to_bytes).collect();
-            Ok(Value::text([words.join(&b' '), vec![b'\n']].concat()))
-        }
+        Function::Println => Ok(Value::text([join(values, b" "), vec![b'\n']].concat())),
         Function::Printf => match values {
             [Value::Text(format), values @ ..] => printf(format, values).map(Value::text),
             _ => Err(Fault::Arguments),
@@ -100,10 +96,10 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::UrlQuery => Ok(Value::text(escape_bytes(&print(values), escape_url_query))),
         Function::Eq => match values {
             [first, others @ ..] if !others.is_empty() => {
-                let equal =
-                    others.iter().map(|other| Ok(compare(first, other)? == Ordering::Equal));
-                let equal = equal.collect::<Result<Vec<_>, Fault>>()?;
-                Ok(Value::Bool(equal.contains(&true)))
+                // Compare with all of them, so that a wrong type is an error even after a match.
+                let orders: Result<Vec<_>, _> =
+                    others.iter().map(|other| compare(first, other)).collect();
+                Ok(Value::Bool(orders?.contains(&Ordering::Equal)))
             }
             _ => Err(Fault::Arguments),
         },
@@ -116,14 +112,10 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::Join => match values {
             // Docker's CLI takes the list first, unlike Swarm.
             [Value::Json(list), Value::Text(separator)] => {
-                let words: Vec<_> =
-                    json_entries(list).iter().map(|(_, word)| print_to_bytes(word)).collect();
-                Ok(Value::text(words.join(&separator[..])))
+                let words: Vec<_> = json_entries(list).into_iter().map(|(_, word)| word).collect();
+                Ok(Value::text(join(&words, separator)))
             }
-            [Value::Text(separator), words @ ..] => {
-                let words: Vec<_> = words.iter().map(print_to_bytes).collect();
-                Ok(Value::text(words.join(&separator[..])))
-            }
+            [Value::Text(separator), words @ ..] => Ok(Value::text(join(words, separator))),
             _ => Err(Fault::Arguments),
         },
         // These functions need short-circuiting or external lookups, so the evaluator handles them
@@ -153,6 +145,10 @@ fn print_to_bytes(value: &Value) -> Vec<u8> {
     out
 }
 
+fn join(values: &[Value], separator: &[u8]) -> Vec<u8> {
+    values.iter().map(print_to_bytes).collect::<Vec<_>>().join(separator)
+}
+
 /// Concatenates values as Go does, adding a space between two values if neither is a string.
 fn print(values: &[Value]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -180,6 +176,8 @@ fn length(value: &Value) -> Result<Value, Fault> {
     Ok(Value::Number(saturate::<i64>(length)))
 }
 
+/// Implements `index COLLECTION KEY...`. A missing key gives an empty string, but a position that
+/// is out of range is an error.
 fn index(values: &[Value]) -> Result<Value, Fault> {
     let (collection, keys) = values.split_first().ok_or(Fault::Arguments)?;
     keys.iter().try_fold(collection.clone(), |value, key| match (value, key) {
@@ -249,6 +247,7 @@ struct FormatSpec {
 /// The maximum field width. Anything wider is assumed to be a mistake.
 const WIDTH_MAX: usize = 1_000;
 
+/// Implements the part of Go's `printf` that [`Fault::Format`] lists.
 fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     let mut out = Vec::new();
     let mut rest = format;
@@ -257,8 +256,9 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     while let Some(offset) = rest.iter().position(|byte| *byte == b'%') {
         let (plain, after) = rest.split_at(offset);
         out.extend(plain);
-        let (spec, verb, after) = parse_format_spec(after.get(1..).unwrap_or_default())?;
-        rest = after;
+        rest = after.get(1..).unwrap_or_default();
+
+        let (spec, verb) = take_format_spec(&mut rest)?;
         if verb == b'%' {
             out.push(b'%');
             continue;
@@ -267,6 +267,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
         let value = values.next().ok_or(Fault::Format)?;
         let is_number = matches!(value, Value::Number(_)) && verb != b'c';
         pad(&mut out, &spec, format_value(value, verb, &spec)?, is_number);
+        // Padding can make the output far larger than the arguments that were paid for.
         if out.len() > TEMPLATE_WORK_MAX {
             return Err(Fault::Work);
         }
@@ -276,56 +277,47 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     if values.next().is_some() { Err(Fault::Format) } else { Ok(out) }
 }
 
-fn parse_format_spec(mut text: &[u8]) -> Result<(FormatSpec, u8, &[u8]), Fault> {
+/// Consumes what follows a `%`, and returns it along with the verb that ends it.
+fn take_format_spec(text: &mut &[u8]) -> Result<(FormatSpec, u8), Fault> {
     let mut spec = FormatSpec::default();
-    let mut is_after_point = false;
-
     loop {
-        let (byte, rest) = text.split_first().ok_or(Fault::Format)?;
-        text = rest;
-        match byte {
+        match *text.split_off_first().ok_or(Fault::Format)? {
             b'-' => spec.is_left = true,
-            b'0' if spec.width == 0 && !is_after_point => spec.is_zeroed = true,
-            b'.' if !is_after_point => (is_after_point, spec.precision) = (true, Some(0)),
-            b'0'..=b'9' => {
+            b'0' if spec.width == 0 && spec.precision.is_none() => spec.is_zeroed = true,
+            b'.' if spec.precision.is_none() => spec.precision = Some(0),
+            byte @ b'0'..=b'9' => {
+                // Digits belong to the width until there has been a point.
+                let number = spec.precision.as_mut().unwrap_or(&mut spec.width);
                 let digit = usize::from(byte.saturating_sub(b'0'));
-                let append_digit = |number: usize| number.saturating_mul(10).saturating_add(digit);
-                match spec.precision.as_mut() {
-                    Some(precision) => *precision = append_digit(*precision),
-                    None => spec.width = append_digit(spec.width),
-                }
+                *number = number.saturating_mul(10).saturating_add(digit);
                 if spec.width > WIDTH_MAX {
                     return Err(Fault::Format);
                 }
             }
-            verb => return Ok((spec, *verb, text)),
+            verb => return Ok((spec, verb)),
         }
     }
 }
 
+/// Formats a value for one verb, without padding. Only strings can have a precision.
 fn format_value(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, Fault> {
     if spec.precision.is_some() && !matches!((verb, value), (b's' | b'v', Value::Text(_))) {
         return Err(Fault::Format);
     }
-    let hex = |number: String| if verb == b'X' { number.to_uppercase() } else { number };
+
     Ok(match (verb, value) {
         (b's' | b'v', Value::Text(text)) => truncate_chars(text, spec.precision).to_vec(),
         (b'v', _)
         | (b's', Value::Map(_) | Value::Record(_) | Value::Json(_))
         | (b'd', Value::Number(_))
         | (b't', Value::Bool(_)) => print_to_bytes(value),
-        (b'x' | b'X', Value::Number(number)) => {
+        (b'x', Value::Number(number)) => {
+            // Go prints a sign, where Rust would print the two's complement.
             let sign = if *number < 0 { "-" } else { "" };
-            hex(format!("{sign}{:x}", number.unsigned_abs())).into_bytes()
+            format!("{sign}{:x}", number.unsigned_abs()).into_bytes()
         }
-        (b'x' | b'X', Value::Text(text)) => {
-            let digits = text.iter().fold(String::new(), |mut digits, byte| {
-                // Writing to a `String` cannot fail.
-                write!(digits, "{byte:02x}").ok();
-                digits
-            });
-            hex(digits).into_bytes()
-        }
+        (b'x', Value::Text(text)) => HEXLOWER.encode(text).into_bytes(),
+        (b'X', _) => format_value(value, b'x', spec)?.to_ascii_uppercase(),
         (b'c', Value::Number(code_point)) => {
             let c = u32::try_from(*code_point).ok().and_then(char::from_u32);
             c.ok_or(Fault::Format)?.to_string().into_bytes()

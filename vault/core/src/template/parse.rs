@@ -100,6 +100,7 @@ impl Parser<'_> {
         TemplateError { line: self.line, fault }
     }
 
+    /// Parses nodes up to an `end`, an `else` or the end of the text, and returns which it was.
     fn parse_list(&mut self) -> Result<(Vec<Node>, Terminator), TemplateError> {
         self.depth = self.depth.saturating_add(1);
         if self.depth > TEMPLATE_DEPTH_MAX {
@@ -108,20 +109,17 @@ impl Parser<'_> {
 
         let mut nodes = Vec::new();
         let ending = loop {
-            let (line, tokens) = match self.pieces.next() {
+            match self.pieces.next() {
                 None => break Terminator::Text,
-                Some(Piece::Text(text)) => {
-                    nodes.push(Node::Text(text.into()));
-                    continue;
+                Some(Piece::Text(text)) => nodes.push(Node::Text(text.into())),
+                Some(Piece::Action { line, tokens }) => {
+                    self.line = line;
+                    match split_keyword(&tokens) {
+                        Some(("end", [])) => break Terminator::End,
+                        Some(("else", rest)) => break Terminator::Else(line, rest.to_vec()),
+                        _ => nodes.extend(self.parse_action(&tokens)?),
+                    }
                 }
-                Some(Piece::Action { line, tokens }) => (line, tokens),
-            };
-
-            self.line = line;
-            match split_keyword(&tokens) {
-                Some(("end", [])) => break Terminator::End,
-                Some(("else", rest)) => break Terminator::Else(line, rest.to_vec()),
-                _ => nodes.extend(self.parse_action(&tokens)?),
             }
         };
 
@@ -129,7 +127,7 @@ impl Parser<'_> {
         Ok((nodes, ending))
     }
 
-    /// Parses one action, including its body if it has one.
+    /// Parses one action, including its body if it has one. A `define` yields no node.
     fn parse_action(&mut self, tokens: &[Token]) -> Result<Option<Node>, TemplateError> {
         Ok(Some(match split_keyword(tokens) {
             Some(("if", rest)) => self.parse_block(BlockKind::If, rest)?,
@@ -140,15 +138,16 @@ impl Parser<'_> {
                 return Ok(None);
             }
             Some(("block", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
+                // A block defines a template and calls it. Parsing its body changes `self.line`.
                 let line = self.line;
                 let argument = Some(self.parse_pipeline(argument)?);
                 self.define(name)?;
                 Node::Call { name: name.clone(), with: argument, line }
             }
             Some(("template", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
-                let argument =
-                    (!argument.is_empty()).then(|| self.parse_pipeline(argument)).transpose()?;
-                Node::Call { name: name.clone(), with: argument, line: self.line }
+                let with =
+                    if argument.is_empty() { None } else { Some(self.parse_pipeline(argument)?) };
+                Node::Call { name: name.clone(), with, line: self.line }
             }
             Some(("break" | "continue", [])) if self.loops == 0 => {
                 return Err(self.error(Fault::Loop));
@@ -198,7 +197,7 @@ impl Parser<'_> {
         kind: BlockKind,
         tokens: &[Token],
     ) -> Result<Vec<Node>, TemplateError> {
-        let next = match split_keyword(tokens) {
+        let (next_kind, rest) = match split_keyword(tokens) {
             _ if tokens.is_empty() => return self.parse_until_end(),
             Some(("if", rest)) if kind != BlockKind::Range => (BlockKind::If, rest),
             Some(("with", rest)) if kind != BlockKind::Range => (BlockKind::With, rest),
@@ -206,7 +205,7 @@ impl Parser<'_> {
         };
         // Each chained branch nests one level deeper.
         self.depth = self.depth.saturating_add(1);
-        let choice = self.parse_block(next.0, next.1)?;
+        let choice = self.parse_block(next_kind, rest)?;
         self.depth = self.depth.saturating_sub(1);
         Ok(vec![choice])
     }
@@ -258,30 +257,26 @@ fn parse_commands(
     }
 
     let mut commands = Vec::new();
-    let mut operands = Vec::new();
     loop {
-        let is_last = match tokens.first().map(|token| &token.kind) {
-            None | Some(Kind::Close) => true,
-            Some(Kind::Pipe) => false,
-            Some(_) => {
-                let (operand, rest) = parse_operand(tokens, depth)?;
-                operands.push(operand);
-                tokens = rest;
-                continue;
-            }
-        };
-
+        let mut operands = Vec::new();
+        while tokens.first().is_some_and(|token| !matches!(token.kind, Kind::Pipe | Kind::Close)) {
+            let (operand, rest) = parse_operand(tokens, depth)?;
+            operands.push(operand);
+            tokens = rest;
+        }
         if operands.is_empty() {
             return Err(Fault::Expression);
         }
-        commands.push(std::mem::take(&mut operands));
-        if is_last {
-            return Ok((commands, tokens));
+        commands.push(operands);
+
+        match tokens {
+            [Token { kind: Kind::Pipe, .. }, rest @ ..] => tokens = rest,
+            _ => return Ok((commands, tokens)),
         }
-        tokens = tokens.get(1..).unwrap_or_default();
     }
 }
 
+/// Parses one operand with its field accesses, and returns it with the remaining tokens.
 fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), Fault> {
     let (first, mut rest) = tokens.split_first().ok_or(Fault::Expression)?;
     let mut fields = Vec::new();
@@ -302,7 +297,8 @@ fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), 
         Kind::Function(function) => Base::Function(*function),
         Kind::Open => {
             let (inner, after) = parse_commands(rest, depth.saturating_add(1))?;
-            rest = after.split_first().ok_or(Fault::Expression)?.1;
+            // The commands end only at a closing parenthesis, or if that is missing.
+            rest = after.get(1..).ok_or(Fault::Expression)?;
             Base::Commands(inner)
         }
         Kind::Declare | Kind::Assign | Kind::Comma | Kind::Pipe | Kind::Close => {
@@ -310,6 +306,7 @@ fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), 
         }
     };
 
+    // After a space, a field is a new operand: `.A.B` is one, but `.A .B` are two.
     while let [Token { kind: Kind::Field(name), has_space: false }, after @ ..] = rest {
         fields.push(name.clone());
         rest = after;

@@ -83,36 +83,36 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         self.spend(name.len().saturating_add(1).saturating_mul(others))
     }
 
+    /// Evaluates nodes until one of them breaks or continues a loop. The variables that they
+    /// declare go out of scope afterward.
     fn walk(&mut self, nodes: &'a [Node], dot: &Value) -> Result<Flow, TemplateError> {
         let scope_start = self.variables.len();
+        let mut flow = Flow::On;
         for node in nodes {
-            let flow = match node {
+            match node {
                 Node::Text(text) => {
-                    let spent = self.spend(text.len());
-                    spent.map_err(|fault| TemplateError { line: self.line, fault })?;
+                    let line = self.line;
+                    self.spend(text.len()).map_err(|fault| TemplateError { line, fault })?;
                     self.out.extend(text);
-                    Flow::On
                 }
                 Node::Value(pipe) => {
                     self.line = pipe.line;
                     self.print_or_assign(pipe, dot).map_err(|fault| pipe.error(fault))?;
-                    Flow::On
                 }
-                Node::Choice(choice) => self.eval_block(choice, dot)?,
-                Node::Call { name, with: argument, line } => {
-                    self.call_named(name, argument.as_ref(), *line, dot)?;
-                    Flow::On
+                Node::Choice(block) => flow = self.eval_block(block, dot)?,
+                Node::Call { name, with, line } => {
+                    self.call_named(name, with.as_ref(), *line, dot)?;
                 }
-                Node::Break => Flow::Break,
-                Node::Continue => Flow::Continue,
-            };
+                Node::Break => flow = Flow::Break,
+                Node::Continue => flow = Flow::Continue,
+            }
             if flow != Flow::On {
-                self.variables.truncate(scope_start);
-                return Ok(flow);
+                break;
             }
         }
+
         self.variables.truncate(scope_start);
-        Ok(Flow::On)
+        Ok(flow)
     }
 
     /// Evaluates nodes one nesting level deeper.
@@ -155,39 +155,40 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         Ok(())
     }
 
-    fn eval_block(&mut self, choice: &'a ControlBlock, dot: &Value) -> Result<Flow, TemplateError> {
-        let pipe = &choice.pipe;
-        let line = choice.pipe.line;
+    /// Evaluates an `if`, `with` or `range` block.
+    fn eval_block(&mut self, block: &'a ControlBlock, dot: &Value) -> Result<Flow, TemplateError> {
+        let ControlBlock { kind, pipe, then, otherwise } = block;
         let scope_start = self.variables.len();
         let value = self.eval_commands(&pipe.commands, dot).map_err(|fault| pipe.error(fault))?;
-        if choice.kind == BlockKind::Range {
-            return self.eval_range(choice, &value, dot);
+        if *kind == BlockKind::Range {
+            return self.eval_range(block, &value, dot);
         }
 
         if let Some(name) = pipe.names.first() {
-            let stored = self.set_variable(name, value.clone(), pipe.is_new);
-            stored.map_err(|fault| pipe.error(fault))?;
+            self.set_variable(name, value.clone(), pipe.is_new)
+                .map_err(|fault| pipe.error(fault))?;
         }
 
-        let flow = match (value.is_true(), choice.kind) {
-            (true, BlockKind::With) => self.walk_nested(&choice.then, &value, line)?,
-            (true, BlockKind::If | BlockKind::Range) => {
-                self.walk_nested(&choice.then, dot, line)?
-            }
-            (false, _) => self.walk_nested(&choice.otherwise, dot, line)?,
+        let flow = if value.is_true() {
+            let inner_dot = if *kind == BlockKind::With { &value } else { dot };
+            self.walk_nested(then, inner_dot, pipe.line)?
+        } else {
+            self.walk_nested(otherwise, dot, pipe.line)?
         };
 
         self.variables.truncate(scope_start);
         Ok(flow)
     }
 
+    /// Evaluates a `range` block's body for each element, or its `else` branch if there is none.
     fn eval_range(
         &mut self,
-        choice: &'a ControlBlock,
+        block: &'a ControlBlock,
         collection: &Value,
         dot: &Value,
     ) -> Result<Flow, TemplateError> {
-        let pipe = &choice.pipe;
+        let ControlBlock { pipe, then, otherwise, .. } = block;
+        // The elements are produced lazily, because a number can be far beyond the work budget.
         let items: Box<dyn Iterator<Item = (Value, Value)>> = match collection {
             Value::Nil => Box::new(std::iter::empty()),
             Value::Number(limit) => {
@@ -206,25 +207,30 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         let mut is_empty = true;
         for (key, value) in items {
             is_empty = false;
-            self.spend(key.estimated_size()).map_err(|fault| pipe.error(fault))?;
-
-            let stored = match pipe.names.as_slice() {
-                [] => Ok(()),
-                [name] => self.set_variable(name, value.clone(), pipe.is_new),
-                [key_name, value_name, ..] => self
-                    .set_variable(key_name, key, pipe.is_new)
-                    .and_then(|()| self.set_variable(value_name, value.clone(), pipe.is_new)),
-            };
-            stored.map_err(|fault| pipe.error(fault))?;
-
-            let flow = self.walk_nested(&choice.then, &value, pipe.line)?;
+            self.set_loop_variables(pipe, key, &value).map_err(|fault| pipe.error(fault))?;
+            let flow = self.walk_nested(then, &value, pipe.line)?;
             self.variables.truncate(scope_start);
             if flow == Flow::Break {
                 break;
             }
         }
 
-        if is_empty { self.walk_nested(&choice.otherwise, dot, pipe.line) } else { Ok(Flow::On) }
+        if is_empty { self.walk_nested(otherwise, dot, pipe.line) } else { Ok(Flow::On) }
+    }
+
+    /// Sets the variables of `range $value := ...` or `range $key, $value := ...`.
+    fn set_loop_variables(
+        &mut self,
+        pipe: &'a Pipe,
+        key: Value,
+        value: &Value,
+    ) -> Result<(), Fault> {
+        self.spend(key.estimated_size())?;
+        if let [key_name, _] = pipe.names.as_slice() {
+            self.set_variable(key_name, key, pipe.is_new)?;
+        }
+        let Some(value_name) = pipe.names.last() else { return Ok(()) };
+        self.set_variable(value_name, value.clone(), pipe.is_new)
     }
 
     fn call_named(
@@ -318,34 +324,37 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         })
     }
 
+    /// Calls a function, and charges its arguments and its result to the work budget.
     fn call(&mut self, function: Function, values: &[Value]) -> Result<Value, Fault> {
-        let weight = values.iter().map(Value::estimated_size).fold(0, usize::saturating_add);
-        let escapes = [Function::Html, Function::Js, Function::UrlQuery, Function::Printf];
-        let cost = if escapes.contains(&function) { ESCAPE_COST } else { 1 };
-        self.spend(weight.saturating_mul(cost))?;
+        let input_bytes = values.iter().map(Value::estimated_size).fold(0, usize::saturating_add);
+        let escaping = [Function::Html, Function::Js, Function::UrlQuery, Function::Printf];
+        let cost_per_byte = if escaping.contains(&function) { ESCAPE_COST } else { 1 };
+        self.spend(input_bytes.saturating_mul(cost_per_byte))?;
 
-        let Some(lookup) = function.lookup() else {
-            if let (Function::Join, [separator, words @ ..]) = (function, values) {
-                self.spend(separator.estimated_size().saturating_mul(words.len()))?;
-            }
-            let value = functions::call(function, values)?;
-            self.spend(value.estimated_size())?;
-            return Ok(value);
+        // The separator is repeated, so pay for that before the result is allocated.
+        if let (Function::Join, [separator, words @ ..]) = (function, values) {
+            self.spend(separator.estimated_size().saturating_mul(words.len()))?;
+        }
+
+        let result = match function.lookup() {
+            Some(lookup) => Value::text(self.look_up(lookup, values)?),
+            None => functions::call(function, values)?,
         };
+        self.spend(result.estimated_size())?;
+        Ok(result)
+    }
 
+    /// Returns the contents of a secret, a config or a variable. An unset variable is empty.
+    fn look_up(&mut self, lookup: TemplateLookup, values: &[Value]) -> Result<Vec<u8>, Fault> {
         let [Value::Text(name)] = values else { return Err(Fault::Arguments) };
         self.spend_on_name(name, GRANTS_MAX / LOOKUP_STEPS)?;
 
         let resolver = self.resolver.as_mut().ok_or(Fault::LookupNotAllowed)?;
-        let name = std::str::from_utf8(name).unwrap_or_default();
-        let contents = resolver(lookup, name);
-        let contents = match lookup {
-            TemplateLookup::Value(class) => contents.ok_or(Fault::Target(class))?,
-            TemplateLookup::Variable => contents.unwrap_or_default(),
-        };
-
-        self.spend(contents.len())?;
-        Ok(Value::text(contents))
+        let contents = resolver(lookup, str::from_utf8(name).unwrap_or_default());
+        match lookup {
+            TemplateLookup::Value(class) => contents.ok_or(Fault::Target(class)),
+            TemplateLookup::Variable => Ok(contents.unwrap_or_default()),
+        }
     }
 }
 

@@ -49,43 +49,38 @@ struct Action {
     trims: bool,
 }
 
+/// Splits a template into pieces. As in Go, `{{- ` and ` -}}` remove the whitespace next to them.
 pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
     let mut scanner = Scanner { rest: text, line: 1 };
     let mut pieces = Vec::new();
-    let mut trims = false;
-    let mut count = 0_usize;
+    let mut token_count = 0_usize;
 
-    loop {
-        let length = find(scanner.rest, b"{{");
-        let mut plain = scanner.take(length.unwrap_or(scanner.rest.len()));
-        if trims {
-            plain = skip_spaces(plain);
-        }
-        if length.is_none() {
-            pieces.push(Piece::Text(plain));
-            return Ok(pieces);
-        }
-
-        scanner.take(2);
-        if scanner.rest.starts_with(b"-") && scanner.rest.get(1).is_some_and(|byte| is_space(*byte))
-        {
-            scanner.take(2);
-            let end = plain.iter().rposition(|byte| !is_space(*byte));
-            plain = end.and_then(|end| plain.get(..=end)).unwrap_or_default();
+    while let Some(length) = find(scanner.rest, b"{{") {
+        let mut plain = scanner.take(length);
+        scanner.take(b"{{".len());
+        if matches!(scanner.rest, [b'-', next, ..] if is_space(*next)) {
+            scanner.take(b"- ".len());
+            plain = trim_end(plain);
         }
         pieces.push(Piece::Text(plain));
 
         let line = scanner.line;
         let action = scanner.scan_action().map_err(|fault| TemplateError { line, fault })?;
-        trims = action.trims;
+        if action.trims {
+            scanner.take_while(is_space);
+        }
 
+        // The action itself counts as one, so that the number of comments is limited too.
         let tokens = action.tokens.as_ref().map_or(0, Vec::len);
-        count = count.saturating_add(tokens).saturating_add(1);
-        if count > TOKENS_MAX {
+        token_count = token_count.saturating_add(tokens).saturating_add(1);
+        if token_count > TOKENS_MAX {
             return Err(TemplateError { line, fault: Fault::Tokens });
         }
         pieces.extend(action.tokens.map(|tokens| Piece::Action { line, tokens }));
     }
+
+    pieces.push(Piece::Text(scanner.rest));
+    Ok(pieces)
 }
 
 fn find(text: &[u8], needle: &[u8]) -> Option<usize> {
@@ -96,9 +91,10 @@ fn is_space(byte: u8) -> bool {
     b" \t\r\n".contains(&byte)
 }
 
-fn skip_spaces(text: &[u8]) -> &[u8] {
-    let start = text.iter().position(|byte| !is_space(*byte)).unwrap_or(text.len());
-    text.split_at(start).1
+/// Removes trailing whitespace. Unlike `trim_ascii_end`, it keeps form feeds, as Go does.
+fn trim_end(text: &[u8]) -> &[u8] {
+    let last = text.iter().rposition(|byte| !is_space(*byte));
+    last.and_then(|last| text.get(..=last)).unwrap_or_default()
 }
 
 struct Scanner<'a> {
@@ -132,18 +128,18 @@ impl<'a> Scanner<'a> {
         self.take(length.unwrap_or(self.rest.len()))
     }
 
+    /// Scans what follows `{{`, up to and including `}}`.
     fn scan_action(&mut self) -> Result<Action, Fault> {
         if self.take_if(b"/*") {
             let end = find(self.rest, b"*/").ok_or(Fault::Unterminated)?;
-            self.take(end);
-            self.take(2);
+            self.take(end.saturating_add(b"*/".len()));
+
+            // Nothing may come between a comment and the end of its action.
             let trims = self.take_if(b" -}}");
-            let is_closed = trims || self.take_if(b"}}");
-            return if is_closed {
-                Ok(Action { tokens: None, trims })
-            } else {
-                Err(Fault::Unclosed)
-            };
+            if !trims && !self.take_if(b"}}") {
+                return Err(Fault::Unclosed);
+            }
+            return Ok(Action { tokens: None, trims });
         }
 
         let mut tokens = Vec::new();
@@ -153,6 +149,7 @@ impl<'a> Scanner<'a> {
             if trims || self.take_if(b"}}") {
                 return Ok(Action { tokens: Some(tokens), trims });
             }
+
             tokens.push(Token { kind: self.scan_token()?, has_space });
             if tokens.len() > TOKENS_MAX {
                 return Err(Fault::Tokens);
@@ -165,8 +162,7 @@ impl<'a> Scanner<'a> {
         if is_name_byte(first) && !first.is_ascii_digit() {
             return self.scan_name().map(Kind::Word);
         }
-        let has_digit_next = self.rest.get(1).is_some_and(u8::is_ascii_digit);
-        if first.is_ascii_digit() || b"+-".contains(&first) && has_digit_next {
+        if matches!(self.rest, [b'0'..=b'9', ..] | [b'+' | b'-', b'0'..=b'9', ..]) {
             return self.scan_number().map(Kind::Number);
         }
 
@@ -179,16 +175,16 @@ impl<'a> Scanner<'a> {
             b'=' => Kind::Assign,
             b':' if self.take_if(b"=") => Kind::Declare,
             b'$' => Kind::Variable(self.scan_name()?),
-            b'.' => Some(self.scan_name()?)
-                .filter(|name| !name.is_empty())
-                .map_or(Kind::Dot, Kind::Field),
+            b'.' if self.rest.first().copied().is_some_and(is_name_byte) => {
+                Kind::Field(self.scan_name()?)
+            }
+            b'.' => Kind::Dot,
             b'"' => Kind::Text(self.scan_quoted(b'"')?),
             b'\'' => {
-                let text =
-                    String::from_utf8(self.scan_quoted(b'\'')?).map_err(|_| Fault::Character)?;
-                let mut chars = text.chars();
-                let c = chars.next().filter(|_| chars.next().is_none());
-                Kind::Number(u32::from(c.ok_or(Fault::Character)?).into())
+                // As in Go, a character constant is a number.
+                let text = String::from_utf8(self.scan_quoted(b'\'')?).ok();
+                let c: char = text.and_then(|text| text.parse().ok()).ok_or(Fault::Character)?;
+                Kind::Number(u32::from(c).into())
             }
             b'`' => {
                 let raw = self.take_while(|byte| byte != b'`').to_vec();
@@ -231,22 +227,23 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Scans what follows a backslash, and appends the bytes that it stands for.
     fn scan_escape(&mut self, text: &mut Vec<u8>) -> Result<(), Fault> {
         let code = self.next().ok_or(Fault::Unterminated)?;
-        let plain = match code {
-            b'a' => 7,
-            b'b' => 8,
-            b'f' => 12,
+        let byte = match code {
+            b'a' => 0x07, // bell
+            b'b' => 0x08, // backspace
+            b'f' => 0x0c, // form feed
             b'n' => b'\n',
             b'r' => b'\r',
             b't' => b'\t',
-            b'v' => 11,
+            b'v' => 0x0b, // vertical tab
             b'\\' | b'"' | b'\'' => code,
             b'x' => u8::try_from(self.scan_digits(2, 16)?).map_err(|_| Fault::Character)?,
             b'0'..=b'3' => {
-                let high = u32::from(code.saturating_sub(b'0')).saturating_mul(64);
-                let byte = high.saturating_add(self.scan_digits(2, 8)?);
-                u8::try_from(byte).map_err(|_| Fault::Character)?
+                // This is the first of three octal digits.
+                let high = u32::from(code.saturating_sub(b'0')) << 6;
+                u8::try_from(high | self.scan_digits(2, 8)?).map_err(|_| Fault::Character)?
             }
             b'u' | b'U' => {
                 let length = if code == b'u' { 4 } else { 8 };
@@ -256,7 +253,7 @@ impl<'a> Scanner<'a> {
             }
             _ => return Err(Fault::Character),
         };
-        text.push(plain);
+        text.push(byte);
         Ok(())
     }
 

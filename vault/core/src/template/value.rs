@@ -26,6 +26,10 @@ impl Value {
         Self::Text(text.as_ref().into())
     }
 
+    pub(super) fn record<const N: usize>(fields: [(&'static str, Self); N]) -> Self {
+        Self::Record(fields.into())
+    }
+
     pub(super) fn from_json(json: &Json) -> Self {
         let scalar = match json {
             Json::Bool(is_true) => Some(Self::Bool(*is_true)),
@@ -79,6 +83,7 @@ impl Value {
         }
     }
 
+    /// Appends the value as Go's `%v` formats it.
     pub(super) fn print(&self, out: &mut Vec<u8>) {
         match self {
             Self::Nil => out.extend(b"<no value>"),
