@@ -214,22 +214,10 @@ impl ServiceSpec {
 
     /// Checks that the spec is consistent and within limits, and returns it.
     pub fn checked(self) -> Result<Self, SpecError> {
+        // Only the errors matter here. The labels are parsed again where they are used.
         catalog_labels::port(&self.labels)?;
         catalog_labels::drain_ns(&self.labels)?;
-
-        let counts = [
-            ("arguments", self.task.command.len()),
-            ("entry point arguments", self.task.image.as_ref().map_or(0, Image::entrypoint_len)),
-            ("environment entries", self.task.env.len()),
-            ("allowed variables", self.task.environment.allowed.len()),
-            ("fixed names", self.task.environment.fixed_names.len()),
-            ("fixed fields", self.task.environment.field_entries()),
-            ("labels", self.labels.as_map().len()),
-        ];
-        let oversized = counts.into_iter().find(|(_, count)| *count > SERVICE_ENTRIES_MAX);
-        if let Some((field, count)) = oversized {
-            return Err(SpecError::EntriesTooMany { what: field, count });
-        }
+        self.validate_counts()?;
 
         let has_command = self.task.command.first().is_some_and(|program| !program.is_empty());
         if !self.is_volume() && self.task.image.is_none() && !has_command {
@@ -322,9 +310,26 @@ impl ServiceSpec {
         }
     }
 
+    fn validate_counts(&self) -> Result<(), SpecError> {
+        let TaskSpec { command, image, env, environment, .. } = &*self.task;
+        let counts = [
+            ("arguments", command.len()),
+            ("entry point arguments", image.as_ref().map_or(0, |image| image.entrypoint.len())),
+            ("environment entries", env.len()),
+            ("allowed variables", environment.allowed.len()),
+            ("fixed names", environment.fixed_names.len()),
+            ("fixed fields", environment.field_entries()),
+            ("labels", self.labels.as_map().len()),
+        ];
+
+        match counts.into_iter().find(|(_, count)| *count > SERVICE_ENTRIES_MAX) {
+            Some((what, count)) => Err(SpecError::EntriesTooMany { what, count }),
+            None => Ok(()),
+        }
+    }
+
     fn validate_durations(&self) -> Result<(), SpecError> {
         let health = self.task.health.as_ref();
-        let health_ns = |get: fn(&Health) -> u64| health.map_or(0, get);
         let durations = [
             ("the stop grace period", self.task.stop.grace_ns),
             ("the restart delay", self.restart.delay_ns),
@@ -333,15 +338,17 @@ impl ServiceSpec {
             ("the update monitor period", self.update.monitor_ns),
             ("the rollback delay", self.rollback.delay_ns),
             ("the rollback monitor period", self.rollback.monitor_ns),
-            ("the health check interval", health_ns(|health| health.interval_ns)),
-            ("the health check timeout", health_ns(|health| health.timeout_ns)),
-            ("the health check start period", health_ns(|health| health.start_period_ns)),
-            ("the health check start interval", health_ns(|health| health.start_interval_ns)),
+            ("the health check interval", health.map_or(0, |health| health.interval_ns)),
+            ("the health check timeout", health.map_or(0, |health| health.timeout_ns)),
+            ("the health check start period", health.map_or(0, |health| health.start_period_ns)),
+            (
+                "the health check start interval",
+                health.map_or(0, |health| health.start_interval_ns),
+            ),
         ];
+
         match durations.into_iter().find(|(_, ns)| *ns > SERVICE_TIME_NS_MAX) {
-            Some((field, ns)) => {
-                Err(SpecError::TimeTooLong { what: field, secs: ns / 1_000_000_000 })
-            }
+            Some((what, ns)) => Err(SpecError::TimeTooLong { what, secs: ns / 1_000_000_000 }),
             None => Ok(()),
         }
     }
@@ -382,6 +389,7 @@ impl TaskSpec {
         grants.fold(saturate::<u64>(bytes), u64::saturating_add)
     }
 
+    /// Checks everything that does not depend on the service's mode.
     fn validate(&self) -> Result<(), SpecError> {
         if self.image.is_some() && self.delivery == Delivery::Strict {
             return Err(SpecError::StrictImage);
@@ -395,13 +403,16 @@ impl TaskSpec {
             return Err(SpecError::Nul);
         }
 
-        let is_malformed = |entry: &String| entry.find('=').is_none_or(|index| index == 0);
-        if let Some(position) = self.env.iter().position(is_malformed) {
-            return Err(SpecError::Env { position: position.saturating_add(1) });
+        // An entry may hold a secret, so the error gives its position instead of quoting it.
+        let malformed = self.env.iter().position(|entry| matches!(entry.find('='), None | Some(0)));
+        if let Some(index) = malformed {
+            return Err(SpecError::Env { position: index.saturating_add(1) });
         }
-        let values = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.1));
-        let mut templates = values.filter(|value| value.contains("{{"));
-        templates.try_for_each(|value| Template::parse(value.as_bytes()).map(drop))?;
+        for (_, value) in self.env.iter().filter_map(|entry| entry.split_once('=')) {
+            if value.contains("{{") {
+                Template::parse(value.as_bytes())?;
+            }
+        }
 
         if self.grants.len() > GRANTS_MAX {
             return Err(SpecError::GrantsTooMany { count: self.grants.len() });
@@ -409,6 +420,7 @@ impl TaskSpec {
         self.grants.iter().try_for_each(Grant::validate)?;
 
         self.health.as_ref().map_or(Ok(()), Health::validate)?;
+        // A command's limits follow the same rules as a container's.
         ContainerOptions::from_limits(self.limits).validate()?;
         if let Some(image) = &self.image {
             if self.limits != Limits::default() {
@@ -525,13 +537,12 @@ impl Service {
 
     /// Creates a service with no history.
     pub fn first(id: ServiceId, meta: Meta, spec: ServiceSpec) -> Self {
-        let earlier_specs = BTreeMap::new();
         Self {
             id,
             meta,
             spec,
             spec_index: 0,
-            earlier_specs,
+            earlier_specs: BTreeMap::new(),
             previous: None,
             update: None,
             changed_by: None,

@@ -133,9 +133,8 @@ impl CertificateGrant {
     /// Checks the rules that do not depend on the rest of the spec, and returns the grant.
     pub fn checked(&self) -> Result<&Self, CertificateGrantError> {
         SecretName::parse_plain(&self.target).map_err(|_| CertificateGrantError::Target)?;
-        if SecretName::parse_plain(&self.profile).is_err()
-            || self.profile.contains(char::is_uppercase)
-        {
+        let has_uppercase = self.profile.contains(char::is_uppercase);
+        if has_uppercase || SecretName::parse_plain(&self.profile).is_err() {
             return Err(CertificateGrantError::Profile);
         }
 
@@ -147,8 +146,10 @@ impl CertificateGrant {
         if let Some(index) = self.dns.iter().position(|name| !is_dns_template(name)) {
             return Err(CertificateGrantError::Dns { target, position: index.saturating_add(1) });
         }
-        if let (Per::Service, Some(name)) = (self.per, self.task_specific_name()) {
-            return Err(CertificateGrantError::NeedsPerTask { target, what: name });
+        if self.per == Per::Service
+            && let Some(what) = self.task_specific_name()
+        {
+            return Err(CertificateGrantError::NeedsPerTask { target, what });
         }
 
         // System calls interpret `u32::MAX` as "leave the owner unchanged".
@@ -159,10 +160,8 @@ impl CertificateGrant {
             return Err(CertificateGrantError::Mode { mode: self.key_mode });
         }
 
-        if self
-            .exec
-            .as_ref()
-            .is_some_and(|command| command.trim().is_empty() || command.len() > EXEC_BYTES_MAX)
+        if let Some(command) = &self.exec
+            && (command.trim().is_empty() || command.len() > EXEC_BYTES_MAX)
         {
             return Err(CertificateGrantError::Exec { target });
         }

@@ -224,7 +224,7 @@ fn resolve_var_run(path: &str) -> String {
 const HOST_ULIMITS: [&str; 3] = ["rtprio", "nice", "memlock"];
 
 /// Returns whether `path` is `directory` or is inside it.
-fn is_in(path: &str, directory: &str) -> bool {
+pub(super) fn is_in(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -233,6 +233,13 @@ fn keys_and_values(map: &BTreeMap<String, String>) -> impl Iterator<Item = &Stri
 }
 
 impl Mount {
+    /// Returns whether the volume has a name or a driver's settings, and so may hold anyone's data.
+    fn is_persistent_volume(&self) -> bool {
+        let Source::Volume(volume) = &self.source else { return false };
+        let Volume { name, driver, options, skips_copy: _, labels: _ } = volume;
+        !name.is_empty() || !driver.is_empty() || !options.is_empty()
+    }
+
     fn strings(&self) -> Vec<&String> {
         let mut texts = vec![&self.target];
         match &self.source {
@@ -258,19 +265,15 @@ impl ContainerOptions {
     /// Returns the display name and length of each list of options.
     fn counts(&self) -> [(&'static str, usize); 15] {
         let Self { mounts, ports, privileges, dns, sysctls, ulimits, .. } = self;
-        let count_options = |mount: &Mount| match &mount.source {
-            Source::Volume(volume) => {
-                volume.options.len().saturating_add(volume.labels.as_map().len())
-            }
-            Source::Bind { .. } | Source::Tmpfs { .. } => 0,
-        };
+        let volume_entries = mounts.iter().map(|mount| {
+            let Source::Volume(volume) = &mount.source else { return 0 };
+            volume.options.len().saturating_add(volume.labels.as_map().len())
+        });
+
         [
             ("labels", self.labels.as_map().len()),
             ("mounts", mounts.len()),
-            (
-                "volume options and labels",
-                mounts.iter().map(count_options).fold(0, usize::saturating_add),
-            ),
+            ("volume options and labels", volume_entries.fold(0, usize::saturating_add)),
             ("ports", ports.len()),
             ("networks and aliases", self.network_names().count()),
             ("log options", self.log.options.len()),
@@ -318,17 +321,9 @@ impl ContainerOptions {
     /// Describes the first option that gives a task root-equivalent access to its node. Only root
     /// may request such an option.
     pub(super) fn root_only_option(&self) -> Option<&'static str> {
-        let is_bind = |mount: &Mount| matches!(mount.source, Source::Bind { .. });
-        // A named volume, or one mounted by a driver, may contain anyone's data.
-        let is_named = |mount: &Mount| {
-            let Source::Volume(volume) = &mount.source else { return false };
-            let labels = volume.labels.clone();
-            *volume != Volume { skips_copy: volume.skips_copy, labels, ..Volume::default() }
-        };
-
-        if self.mounts.iter().any(is_bind) {
+        if self.mounts.iter().any(|mount| matches!(mount.source, Source::Bind { .. })) {
             Some("mount host paths")
-        } else if self.mounts.iter().any(is_named) {
+        } else if self.mounts.iter().any(Mount::is_persistent_volume) {
             Some("use persistent volumes")
         } else if self.network == Network::Host {
             Some("use the host network")
@@ -345,17 +340,29 @@ impl ContainerOptions {
 
     /// Checks that the options are valid and do not interfere with the task's secrets and configs.
     pub fn validate(&self) -> Result<(), ContainerError> {
-        let over_limit =
-            self.counts().into_iter().find(|(_, count)| *count > CONTAINER_ENTRIES_MAX);
-        if let Some((what, count)) = over_limit {
-            return Err(ContainerError::TooMany { what, count });
+        for (what, count) in self.counts() {
+            if count > CONTAINER_ENTRIES_MAX {
+                return Err(ContainerError::TooMany { what, count });
+            }
         }
 
         self.validate_mounts()?;
         self.validate_ports()?;
         self.validate_networks()?;
+        self.validate_resources()?;
 
-        let Self { limits, reserved, dns, .. } = self;
+        for host in &self.dns.hosts {
+            let (name, address) = host.split_once(':').unwrap_or_default();
+            if name.is_empty() || address.is_empty() {
+                return Err(ContainerError::Host(host.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the limits, the reservations and the OOM score. A value of 0 means that none is set.
+    fn validate_resources(&self) -> Result<(), ContainerError> {
+        let Self { limits, reserved, .. } = self;
         for nano_cpus in [limits.nano_cpus, reserved.nano_cpus] {
             if nano_cpus > 0 && nano_cpus < NANO_CPUS_MIN {
                 return Err(ContainerError::Cpus(nano_cpus));
@@ -367,48 +374,39 @@ impl ContainerOptions {
             }
         }
 
-        let exceeds = |reserved: u64, limit: u64| limit > 0 && reserved > limit;
-        if exceeds(reserved.nano_cpus, limits.nano_cpus)
-            || exceeds(reserved.memory_bytes, limits.memory_bytes)
-        {
+        let exceeds_cpus = limits.nano_cpus > 0 && reserved.nano_cpus > limits.nano_cpus;
+        let exceeds_memory = limits.memory_bytes > 0 && reserved.memory_bytes > limits.memory_bytes;
+        if exceeds_cpus || exceeds_memory {
             return Err(ContainerError::Reserved);
         }
 
         if !(-1_000..=1_000).contains(&self.oom_score_adj) {
             return Err(ContainerError::OomScore(self.oom_score_adj));
         }
-
-        for host in &dns.hosts {
-            let (name, address) = host.split_once(':').unwrap_or_default();
-            if name.is_empty() || address.is_empty() {
-                return Err(ContainerError::Host(host.clone()));
-            }
-        }
         Ok(())
     }
 
     /// Returns whether a path is a mount point or is inside one.
     pub(super) fn is_mounted_over(&self, path: &str) -> bool {
-        self.mounts
-            .iter()
-            .any(|mount| is_in(&resolve_var_run(path), &resolve_var_run(&mount.target)))
+        let path = resolve_var_run(path);
+        self.mounts.iter().any(|mount| is_in(&path, &resolve_var_run(&mount.target)))
     }
 
     /// Returns whether there is a mount below a path. If the engine replaced that path, it would
     /// empty the mount.
     pub(super) fn is_mounted_below(&self, path: &str) -> bool {
-        self.mounts
-            .iter()
-            .any(|mount| is_in(&resolve_var_run(&mount.target), &resolve_var_run(path)))
+        let path = resolve_var_run(path);
+        self.mounts.iter().any(|mount| is_in(&resolve_var_run(&mount.target), &path))
     }
 
+    /// Checks that the mounts have distinct, absolute targets that leave the task's files visible.
     fn validate_mounts(&self) -> Result<(), ContainerError> {
-        let bytes = self.mounts.iter().map(|mount| match &mount.source {
+        let lengths = self.mounts.iter().map(|mount| match &mount.source {
             Source::Bind { path, .. } => mount.target.len().saturating_add(path.len()),
             Source::Volume(volume) => mount.target.len().saturating_add(volume.name.len()),
             Source::Tmpfs { .. } => mount.target.len(),
         });
-        let bytes = bytes.fold(0, usize::saturating_add);
+        let bytes = lengths.fold(0, usize::saturating_add);
         if bytes > MOUNTS_BYTES_MAX {
             return Err(ContainerError::MountsLong(bytes));
         }
@@ -416,10 +414,10 @@ impl ContainerOptions {
         let mut targets = BTreeSet::new();
         for mount in &self.mounts {
             let target = mount.target.trim_end_matches('/');
-            let is_plain = |part: &str| !matches!(part, "" | "." | "..");
             // Require a normalized path. Otherwise only the engine would notice that two spellings
             // refer to the same location.
-            if !target.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
+            let mut parts = target.split('/').skip(1);
+            if !target.starts_with('/') || parts.any(|part| matches!(part, "" | "." | "..")) {
                 return Err(ContainerError::Target(mount.target.clone()));
             }
 

@@ -145,7 +145,7 @@ impl Cause {
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
+        let text: &str = match self {
             Self::Delivering => "the new version has not reached it yet",
             Self::Unconfirmed => "its node has not yet reported which version its containers use",
             Self::Starting => "it is starting",
@@ -162,15 +162,12 @@ impl fmt::Display for Cause {
             Self::LoadFailed => "it could not load the new version: check its node's log",
             Self::RestartsPaused => "it is not restarted while another holder is failing",
             Self::Failed(reason) | Self::Stopped(reason) => reason,
-            Self::AwaitsDependency(name) => return write!(f, "it is restarted after {name}"),
-            Self::LacksVolume(name) => {
-                return write!(
-                    f,
-                    "it is not restarted, because it could not start again without volume {name}"
-                );
-            }
+            Self::AwaitsDependency(name) => &format!("it is restarted after {name}"),
+            Self::LacksVolume(name) => &format!(
+                "it is not restarted, because it could not start again without volume {name}"
+            ),
             Self::LacksValue(path) => {
-                return write!(f, "it is not restarted, because its folder no longer has {path}");
+                &format!("it is not restarted, because its folder no longer has {path}")
             }
             Self::Copied => {
                 "the engine's settings for it contain an old value, inside another variable or an argument; change them and recreate it, or see 'coffer import compose'"
@@ -180,9 +177,10 @@ impl fmt::Display for Cause {
             Self::Assumed => "it may have opened the old version while cofferd was not watching",
             Self::Unobserved => "its node cannot tell whether it has opened its files",
             Self::DeliveryOnly => "only delivery counts for it",
-            Self::Exempt(label @ VersionRef::Label(_)) => return write!(f, "it follows @{label}"),
-            Self::Exempt(number) => return write!(f, "it is pinned to version {number}"),
-        })
+            Self::Exempt(label @ VersionRef::Label(_)) => &format!("it follows @{label}"),
+            Self::Exempt(number) => &format!("it is pinned to version {number}"),
+        };
+        f.write_str(text)
     }
 }
 

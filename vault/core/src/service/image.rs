@@ -42,12 +42,6 @@ pub enum ImageError {
     User,
 }
 
-impl Image {
-    pub(super) fn entrypoint_len(&self) -> usize {
-        self.entrypoint.len()
-    }
-}
-
 impl ImageRef {
     /// Parses an image reference using the registry grammar.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
@@ -55,21 +49,14 @@ impl ImageRef {
             Some((tagged, digest)) => (tagged, Some(digest)),
             None => (text, None),
         };
-
-        // A colon before the last '/' introduces a port, not a tag.
-        let last_start = tagged.rfind('/').map_or(0, |slash| slash.saturating_add(1));
-        let colon = tagged.get(last_start..).and_then(|part| part.find(':'));
-        let colon = colon.map(|offset| last_start.saturating_add(offset));
-        let (name, tag) = match colon.and_then(|index| tagged.split_at_checked(index)) {
-            Some((name, tag)) => (name, tag.get(1..)),
-            None => (tagged, None),
-        };
+        let (name, tag) = split_tag(tagged);
 
         let is_valid = text.len() <= IMAGE_BYTES_MAX
             && is_name(name)
             && tag.is_none_or(is_tag)
             && digest.is_none_or(is_digest);
         if !is_valid {
+            // The error quotes the text, so limit its length.
             let end = text.floor_char_boundary(IMAGE_NAME_BYTES_MAX);
             return Err(ImageError::Reference(text.get(..end).unwrap_or_default().to_owned()));
         }
@@ -90,20 +77,22 @@ impl ImageRef {
         if let Some((name, digest)) = self.0.split_once('@') {
             return (name, digest);
         }
-        let last_slash = self.0.rfind('/').unwrap_or(0);
-        match self.0.rfind(':').filter(|index| *index > last_slash) {
-            Some(index) => {
-                let (name, tag) = self.0.split_at(index);
-                (name, tag.trim_start_matches(':'))
-            }
-            None => (&self.0, "latest"),
-        }
+        let (name, tag) = split_tag(&self.0);
+        (name, tag.unwrap_or("latest"))
     }
 }
 
 impl fmt::Display for ImageRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// Splits `NAME[:TAG]`. A colon before the last `/` introduces a port, not a tag.
+fn split_tag(text: &str) -> (&str, Option<&str>) {
+    match text.rsplit_once(':') {
+        Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
+        _ => (text, None),
     }
 }
 

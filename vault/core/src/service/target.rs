@@ -45,7 +45,7 @@ impl TaskSpec {
     /// Checks that every file has a unique path that this kind of task supports.
     pub(super) fn validate_targets(&self) -> Result<(), TargetPathError> {
         let mut by_path: BTreeMap<String, &Grant> = BTreeMap::new();
-        for grant in self.grants.iter().filter(|grant| grant.is_file()) {
+        for grant in self.files() {
             let name = grant.name_in_directory();
             if name.is_none() && self.image.is_none() {
                 return Err(TargetError::Absolute.into());
@@ -54,8 +54,10 @@ impl TaskSpec {
                 return Err(TargetError::TooDeep.into());
             }
 
+            // In a container, a grant can take two paths: its file, and a link to that file.
             let file = name.map(|name| format!("/run/{}s/{name}", grant.class));
-            let mut paths = file.into_iter().chain(grant.link().filter(|_| self.image.is_some()));
+            let link = if self.image.is_some() { grant.link() } else { None };
+            let mut paths = file.into_iter().chain(link);
             if let Some(first) = paths.find_map(|path| by_path.insert(path, grant)) {
                 return Err(TargetPathError::Twice {
                     class: grant.class,
@@ -66,10 +68,10 @@ impl TaskSpec {
             }
         }
 
+        // No file may be where another one needs a directory.
         for (path, inside) in &by_path {
-            let mut directories =
-                path.match_indices('/').filter_map(|(index, _)| path.get(..index));
-            if let Some((path, file)) = directories.find_map(|dir| by_path.get_key_value(dir)) {
+            let mut parents = path.match_indices('/').filter_map(|(index, _)| path.get(..index));
+            if let Some((path, file)) = parents.find_map(|dir| by_path.get_key_value(dir)) {
                 let file = file.name.clone();
                 let inside = inside.name.clone();
                 return Err(TargetPathError::FileAndDirectory { path: path.clone(), file, inside });

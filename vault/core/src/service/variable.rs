@@ -56,7 +56,9 @@ impl TaskSpec {
         }
     }
 
+    /// Checks that the tasks can receive their variables from secrets, and that none is set twice.
     pub(super) fn validate_variables(&self, is_volume: bool) -> Result<(), VariableError> {
+        // A running command's variables cannot change. A volume's holders read them at each start.
         let is_live = !is_volume && matches!(self.follow, Follow::Live(_));
         let has_unusable_variables =
             self.environment.has_variables && (is_live || self.image.is_some());
@@ -65,8 +67,8 @@ impl TaskSpec {
             return Err(VariableError::Folders);
         }
 
-        let env_names = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.0));
-        let mut names: BTreeSet<&str> = env_names.collect();
+        let entries = self.env.iter().filter_map(|entry| entry.split_once('='));
+        let mut names: BTreeSet<&str> = entries.map(|(name, _)| name).collect();
         for grant in &self.grants {
             let Some(variable) = &grant.variable else { continue };
             let may_be_variable = grant.is_file() && (grant.class.is_secret() || is_volume);
@@ -74,9 +76,8 @@ impl TaskSpec {
                 return Err(VariableError::NoSecret { name: grant.name.clone() });
             }
             if self.image.is_some() {
-                let path = grant.path();
                 let variable = variable.clone();
-                return Err(VariableError::Image { path, variable });
+                return Err(VariableError::Image { path: grant.path(), variable });
             }
             if !names.insert(variable.as_str()) {
                 return Err(VariableError::Twice(variable.clone()));

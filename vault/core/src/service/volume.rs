@@ -15,6 +15,7 @@ use crate::environment::{Environment, FIELDS_DIR, INDEX_FILE};
 use crate::id::{ObjectId, TaskId};
 use crate::limits::{HELD_REPORTED_MAX, HOLDER_TEXT_BYTES_MAX, HOLDERS_REPORTED_MAX};
 use crate::name::ServiceName;
+use crate::service::container::is_in;
 use crate::service::task::HeldVersion;
 use crate::service::{CertificateGrant, Grant, Mode, Placement, ServiceSpec, SpecError, TaskSpec};
 use crate::state::command::ObjectKind;
@@ -97,7 +98,7 @@ pub struct VolumeUse {
 }
 
 /// A container or systemd unit that has a volume's secrets, and is running, or should be.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts that a node reports")]
 pub struct ReportedHolder {
     pub kind: HolderKind,
@@ -136,9 +137,10 @@ pub struct ReportedHolder {
 }
 
 /// How far a holder has shown that it runs with new versions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Proof {
     /// It has not been given any lately.
+    #[default]
     None,
     Pending,
     /// Enough for the next restart on its own node.
@@ -176,27 +178,7 @@ impl ReportedHolder {
         held: Vec<HeldVersion>,
         on_rotation: OnRotation,
     ) -> Self {
-        Self {
-            kind,
-            name: name.to_owned(),
-            held,
-            opened: Vec::new(),
-            on_rotation,
-            is_unobserved: false,
-            is_delivery_only: false,
-            proof: Proof::None,
-            image: String::new(),
-            awaits_restart: false,
-            dependency: String::new(),
-            missing_volume: String::new(),
-            mistake: String::new(),
-            missing_value: String::new(),
-            overridden: String::new(),
-            has_copies: false,
-            lacks_variables: false,
-            has_old_variables: false,
-            failure: None,
-        }
+        Self { kind, name: name.to_owned(), held, on_rotation, ..Self::default() }
     }
 
     /// Returns the versions of an object that it was given. If the volume no longer has the object,
@@ -232,8 +214,9 @@ impl ReportedHolder {
 }
 
 /// The kind of workload that holds a version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum HolderKind {
+    #[default]
     Task,
     /// A volume's files on one node, regardless of whether any container or unit reads them.
     Volume,
@@ -311,33 +294,31 @@ impl ServiceSpec {
 
     /// Checks that a volume holds only files, and that they fit in one directory.
     pub(super) fn validate_volume(&self) -> Result<(), SpecError> {
-        let is_misplaced = |grant: &&Grant| grant.name_in_directory().is_none();
-        if let Some(grant) = self.task.grants.iter().find(is_misplaced) {
+        let TaskSpec { grants, environment, .. } = &*self.task;
+        if let Some(grant) = grants.iter().find(|grant| grant.name_in_directory().is_none()) {
             return Err(SpecError::NotAFile { name: grant.name.clone() });
         }
 
-        let variable = self.task.grants.iter().find(|grant| grant.variable.is_some());
-        if let Some(grant) = variable.filter(|_| !self.task.environment.has_variables) {
+        if !environment.has_variables
+            && let Some(grant) = grants.iter().find(|grant| grant.variable.is_some())
+        {
             return Err(SpecError::NoVariables { name: grant.name.clone() });
         }
-        if self.task.environment.tag.is_some() && !self.task.only_follows_one_folder() {
+        if environment.tag.is_some() && !self.task.only_follows_one_folder() {
             return Err(SpecError::Placeholders);
         }
 
-        if self.paths().any(|path| matches!(path.split('/').next(), Some(INDEX_FILE | FIELDS_DIR)))
-        {
+        let mut paths: Vec<_> = self.paths().collect();
+        if paths.iter().any(|path| is_in(path, INDEX_FILE) || is_in(path, FIELDS_DIR)) {
             return Err(SpecError::ReservedTarget);
         }
 
-        let mut paths: Vec<_> = self.paths().collect();
+        // Sorting by component puts each path directly before any that would be inside it.
         paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
-        for [path, next] in paths.array_windows() {
-            let rest = next.strip_prefix(*path);
-            if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
-                return Err(SpecError::PathTwice { path: (*path).to_owned() });
-            }
+        match paths.array_windows().find(|[path, next]| is_in(next, path)) {
+            Some([path, _]) => Err(SpecError::PathTwice { path: (*path).to_owned() }),
+            None => Ok(()),
         }
-        Ok(())
     }
 }
 
@@ -391,6 +372,21 @@ impl VolumeReport {
     /// Truncates the report to its limits and makes its strings safe to print to a terminal.
     #[must_use]
     pub fn bounded(mut self) -> Self {
+        self.truncate_volumes();
+        self.newer_files.truncate(NEWER_FILES_MAX);
+
+        sanitize(&mut self.blind_spot);
+        self.newer_files.iter_mut().for_each(sanitize);
+        for usage in &mut self.volumes {
+            sanitize(&mut usage.volume);
+            sanitize(&mut usage.next);
+            usage.holders.iter_mut().for_each(ReportedHolder::sanitize);
+        }
+        self
+    }
+
+    /// Drops the volumes, holders and versions that exceed the limits, and records that it did.
+    fn truncate_volumes(&mut self) {
         if self.volumes.len() > HOLDERS_REPORTED_MAX {
             self.volumes.truncate(HOLDERS_REPORTED_MAX);
             TOO_MANY.clone_into(&mut self.blind_spot);
@@ -399,41 +395,42 @@ impl VolumeReport {
         // Small entries come first, so that a large volume leaves the others complete.
         let mut by_size: Vec<_> = self.volumes.iter_mut().collect();
         by_size.sort_by_cached_key(|usage| {
-            usage
-                .holders
-                .iter()
-                .map(|holder| holder.held.len().max(HELD_REPORTED_MAX / HOLDERS_REPORTED_MAX))
-                .fold(usage.shown.len(), usize::saturating_add)
+            // A holder with few versions still takes its share of the report.
+            let min_size = HELD_REPORTED_MAX / HOLDERS_REPORTED_MAX;
+            let sizes = usage.holders.iter().map(|holder| holder.held.len().max(min_size));
+            sizes.fold(usage.shown.len(), usize::saturating_add)
         });
 
-        let mut holders_left = HOLDERS_REPORTED_MAX;
-        let mut versions_left = HELD_REPORTED_MAX;
+        let mut capacity = Capacity { holders: HOLDERS_REPORTED_MAX, versions: HELD_REPORTED_MAX };
         for usage in by_size {
-            let mut try_add = |holders: usize, versions: usize| {
-                let left =
-                    holders_left.checked_sub(holders).zip(versions_left.checked_sub(versions));
-                match left {
-                    Some(left) => (holders_left, versions_left) = left,
-                    None => usage.is_truncated = true,
-                }
-                left.is_some()
-            };
-            if !try_add(0, usage.shown.len()) {
+            if !capacity.try_take(Capacity { holders: 0, versions: usage.shown.len() }) {
                 usage.shown.clear();
+                usage.is_truncated = true;
             }
-            usage.holders.retain(|holder| try_add(1, holder.held.len().max(holder.opened.len())));
-        }
 
-        sanitize(&mut self.blind_spot);
-        self.newer_files.truncate(NEWER_FILES_MAX);
-        self.newer_files.iter_mut().for_each(sanitize);
-        for usage in &mut self.volumes {
-            sanitize(&mut usage.volume);
-            sanitize(&mut usage.next);
-            usage.holders.iter_mut().for_each(ReportedHolder::sanitize);
+            let holder_count = usage.holders.len();
+            usage.holders.retain(|holder| {
+                let versions = holder.held.len().max(holder.opened.len());
+                capacity.try_take(Capacity { holders: 1, versions })
+            });
+            usage.is_truncated |= usage.holders.len() < holder_count;
         }
+    }
+}
 
-        self
+/// An amount of space in a report.
+struct Capacity {
+    holders: usize,
+    versions: usize,
+}
+
+impl Capacity {
+    /// Deducts `needed` if it fits, and returns whether it did.
+    fn try_take(&mut self, needed: Self) -> bool {
+        let Some(holders) = self.holders.checked_sub(needed.holders) else { return false };
+        let Some(versions) = self.versions.checked_sub(needed.versions) else { return false };
+        *self = Self { holders, versions };
+        true
     }
 }
 
