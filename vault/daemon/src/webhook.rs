@@ -74,7 +74,7 @@ impl Notifier {
         if let Some(webhook) = view.state.webhook() {
             let cluster = manager.membership().cluster;
             let term = term_as_leader(&raft_status);
-            self.outbox.observe((cluster, webhook), &facts, term, self.elapsed_secs());
+            self.outbox.observe(cluster, webhook, &facts, term, self.elapsed_secs());
         }
     }
 

@@ -63,7 +63,8 @@ impl Outbox {
     /// Prepares messages about the cluster's health. `webhook` must be as recent as `facts`.
     pub fn observe(
         &mut self,
-        (cluster, webhook): (ClusterId, &Webhook),
+        cluster: ClusterId,
+        webhook: &Webhook,
         facts: &HealthFacts,
         term: Option<u64>,
         secs: u64,
@@ -74,10 +75,10 @@ impl Outbox {
         let observation = Observation { cluster, facts, secs };
         self.local.observe(leaderless_warnings(facts), &observation);
 
-        let Some(term) = term.filter(|_| facts.has_leader) else { return };
-        // Until a read succeeds, a new leader may not know everything that its predecessor has
-        // sent.
-        if self.leadership.is_none() && facts.has_failed_read {
+        // Only the leader reports on the cluster. Until a read succeeds, a new leader may not know
+        // everything that its predecessor has sent.
+        let Some(term) = term else { return };
+        if !facts.has_leader || (self.leadership.is_none() && facts.has_failed_read) {
             return;
         }
         let leadership = self.leadership.get_or_insert_with(|| Leadership {
@@ -118,6 +119,8 @@ impl Outbox {
     /// Records the result of sending the message that [`Self::next_message`] returned last.
     pub fn record_attempt(&mut self, message: &Message, attempt: Attempt, secs: u64) {
         let is_delivered = attempt == Attempt::Delivered;
+
+        // Let other messages go first, and give up on one that keeps failing while they succeed.
         let mut should_retry = true;
         if let Some(Leadership { warnings, turns, .. }) = &mut self.leadership {
             warnings.postpone(message, secs);
@@ -126,9 +129,11 @@ impl Outbox {
         }
 
         if should_retry && let Attempt::Failed(reason) = attempt {
-            return self.record_failure(reason, secs);
+            self.record_failure(reason, secs);
+            return;
         }
 
+        // The message is finished, whether it was delivered or dropped.
         self.failures = 0;
         let is_local = self.local.finish(message);
 

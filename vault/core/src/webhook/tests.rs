@@ -61,7 +61,7 @@ impl Sender {
         self.facts.now_secs += 1;
         let secs = self.facts.now_secs;
         if self.outbox.needs_check(self.facts.has_leader && self.term.is_none(), secs) {
-            self.outbox.observe((cluster(), &self.webhook), &self.facts, self.term, secs);
+            self.outbox.observe(cluster(), &self.webhook, &self.facts, self.term, secs);
         }
         let message = self.outbox.next_message(&self.webhook, secs)?;
         let blocked = message.body().contains("blocked").then(|| Attempt::Failed("403".into()));

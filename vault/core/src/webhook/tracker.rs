@@ -143,16 +143,14 @@ impl Tracker {
 
 impl TrackedWarning {
     fn new(secs: u64) -> Self {
-        let (active, reported, reported_names, pending) = Default::default();
-        let messages = TokenBucket::new(MESSAGE_RATE, secs);
         Self {
-            active,
-            reported,
-            reported_names,
-            pending,
+            active: None,
+            reported: None,
+            reported_names: None,
+            pending: None,
             ends_secs: secs,
             paused_secs: secs,
-            messages,
+            messages: TokenBucket::new(MESSAGE_RATE, secs),
         }
     }
 
@@ -184,8 +182,11 @@ impl TrackedWarning {
             self.paused_secs = now.secs.saturating_add(pause_secs(active.names.len()));
         }
         if self.pending.is_none() && self.messages.has_tokens(now.secs) {
-            self.pending =
-                if has_ended { self.build_resolved_message(id, now) } else { self.update(id, now) };
+            self.pending = if has_ended {
+                self.build_resolved_message(id, now)
+            } else {
+                self.build_change_message(id, now)
+            };
             self.messages.take(usize::from(self.pending.is_some()));
         }
     }
@@ -205,20 +206,20 @@ impl TrackedWarning {
     }
 
     /// Returns a message if the warning is new, or if its names or urgency have changed.
-    fn update(&mut self, id: &str, now: &Observation<'_>) -> Option<PendingMessage> {
+    fn build_change_message(&mut self, id: &str, now: &Observation<'_>) -> Option<PendingMessage> {
         let ActiveWarning { text, hint, is_urgent, names, first_seen_secs, last_seen_secs } =
             self.active.as_ref()?;
         let level = if *is_urgent { "Urgent" } else { "Warning" };
         let digest = digest(names.keys().map(String::as_str).chain([level]));
-        let kind = match &self.reported {
-            Some(reported) if reported.digest == digest => {
-                self.reported_names.get_or_insert_with(|| names.keys().cloned().collect());
-                return None;
-            }
-            _ if last_seen_secs.saturating_sub(*first_seen_secs) < BEGIN_SECS => return None,
-            Some(_) => "warning.changed",
-            None => "warning.began",
-        };
+
+        if self.reported.as_ref().is_some_and(|reported| reported.digest == digest) {
+            // If another leader sent the last message, this shows which names it had.
+            self.reported_names.get_or_insert_with(|| names.keys().cloned().collect());
+            return None;
+        }
+        if last_seen_secs.saturating_sub(*first_seen_secs) < BEGIN_SECS {
+            return None;
+        }
 
         let before = self.reported_names.take();
         let has_baseline = before.is_some();
@@ -227,6 +228,7 @@ impl TrackedWarning {
         let added = sample(after.difference(&before));
         let removed = sample(before.difference(after));
 
+        // Without a baseline every name counts as added, which would only repeat the text.
         let mut lines = vec![format!("{level}: {text}")];
         if has_baseline && !added.is_empty() {
             lines.push(one_line(&format!("Now includes: {}", added.join(", "))));
@@ -248,17 +250,16 @@ impl TrackedWarning {
             "manager": manager,
         });
 
-        Some(PendingMessage {
-            message: Message::new(now.cluster, now.time(), kind, &lines.join("\n"), &data),
-            queued_secs: now.secs,
-            result: Some(ReportedWarning { text: text.clone(), digest }),
-        })
+        let kind = if self.reported.is_some() { "warning.changed" } else { "warning.began" };
+        let message = Message::new(now.cluster, now.time(), kind, &lines.join("\n"), &data);
+        let result = Some(ReportedWarning { text: text.clone(), digest });
+        Some(PendingMessage { message, queued_secs: now.secs, result })
     }
 }
 
 impl Observation<'_> {
     fn time(&self) -> Timestamp {
-        Timestamp::from_nanos(self.facts.now_secs.saturating_mul(1_000_000_000))
+        Timestamp::from_secs(self.facts.now_secs)
     }
 }
 

@@ -5,7 +5,7 @@
 //! its certificates are no longer in use.
 
 use super::limits::{CAS_MAX, SIGNER_RENEWAL_SECS};
-use crate::access::{AccessRefusal, RefusalKind};
+use crate::access::{AccessRefusal, RefusalKind, invalid};
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 
@@ -131,16 +131,20 @@ impl Authority {
         version: u64,
         changed_secs: u64,
     ) -> Result<Self, AccessRefusal> {
-        let added = new.root.iter().chain([&new.signer]).cloned();
-        let next = new.signer.id;
-        let Some(current) = current.filter(|_| !new.is_immediate) else {
-            return Ok(Self {
-                cas: added.collect(),
-                active: next,
-                phase: Phase::Stable,
-                version,
-                changed_secs,
-            });
+        let mut cas: Vec<_> = new.root.iter().chain([&new.signer]).cloned().collect();
+        let signer = new.signer.id;
+        let current = match current {
+            Some(current) if !new.is_immediate => current,
+            // There are no other CAs, or they must not be trusted any longer.
+            _ => {
+                return Ok(Self {
+                    cas,
+                    active: signer,
+                    phase: Phase::Stable,
+                    version,
+                    changed_secs,
+                });
+            }
         };
 
         if current.cas.len() >= CAS_MAX {
@@ -149,35 +153,28 @@ impl Authority {
             )));
         }
 
-        let (active, phase) = match (&new.root, current.phase) {
-            (None, phase) => (next, phase),
-            (Some(_), Phase::Stable) => {
-                (current.active, Phase::Distributing { next, since_index: version })
-            }
-            (Some(_), Phase::Distributing { .. } | Phase::Reissuing) => {
-                return Err(RefusalKind::Invalid
-                    .with_message("a root rotation is already in progress; see: coffer cert ca"));
-            }
-        };
-
-        Ok(Self {
-            cas: current.cas.iter().cloned().chain(added).collect(),
-            active,
-            phase,
-            version,
-            changed_secs,
-        })
+        let mut next = Self { version, changed_secs, ..current.clone() };
+        next.cas.append(&mut cas);
+        if new.root.is_none() {
+            next.active = signer;
+        } else if current.phase == Phase::Stable {
+            // Clients must trust the new root before its CA signs anything.
+            next.phase = Phase::Distributing { next: signer, since_index: version };
+        } else {
+            return Err(invalid("a root rotation is already in progress; see: coffer cert ca"));
+        }
+        Ok(next)
     }
 
     /// Returns the authority in the next phase.
     pub(crate) fn with_next_phase(&self, version: u64, changed_secs: u64) -> Self {
         match self.phase {
             Phase::Distributing { next, .. } => Self {
-                cas: self.cas.clone(),
                 active: next,
                 phase: Phase::Reissuing,
                 version,
                 changed_secs,
+                ..self.clone()
             },
             Phase::Reissuing | Phase::Stable => self.with_active_root_only(version, changed_secs),
         }

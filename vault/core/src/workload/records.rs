@@ -23,6 +23,8 @@ const RECORD_BYTES: usize = 640;
 const NAME_BYTES: usize = 40;
 /// The number of names that a released record keeps.
 const RELEASED_NAMES_MAX: usize = 3;
+/// The limit of a total that is tracked, but is not a quota.
+const UNLIMITED: usize = usize::MAX;
 const ANY_ISSUER: ObjectId = ObjectId::MIN;
 
 /// The record of an issued certificate.
@@ -163,34 +165,33 @@ impl Record {
     /// Returns the totals that the record counts toward, with their limits.
     fn totals(&self) -> Vec<(Total, usize)> {
         if self.is_archived {
-            return vec![(Total::Archived, usize::MAX)];
+            return vec![(Total::Archived, UNLIMITED)];
         }
 
-        let mut totals = vec![(Total::Issuer(self.issuer), usize::MAX)];
+        let mut totals = vec![(Total::Issuer(self.issuer), UNLIMITED)];
         if self.charge == Charge::Released {
             return totals;
         }
 
-        totals.push((Total::Charged(self.issuer), usize::MAX));
+        totals.push((Total::Charged(self.issuer), UNLIMITED));
         if let Requester::Acme { account, .. } = self.request.requester {
             totals.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
         }
-        totals.extend(
-            self.request.account().map(|name| (Total::Of(name), REQUESTER_RECORD_BYTES_MAX)),
-        );
+        if let Some(requester) = self.request.account() {
+            totals.push((Total::Of(requester), REQUESTER_RECORD_BYTES_MAX));
+        }
         if let Charge::Team(team) = &self.charge {
-            totals.push((
-                Total::Of(format!("{} in team {team}", self.request.owner)),
-                REQUESTER_RECORD_BYTES_MAX,
-            ));
+            // One member must not be able to use up the whole team's quota.
+            let member = format!("{} in team {team}", self.request.owner);
+            totals.push((Total::Of(member), REQUESTER_RECORD_BYTES_MAX));
         }
 
-        let max =
-            if self.request.owner.is_empty() { RECORD_BYTES_MAX } else { OWNER_RECORD_BYTES_MAX };
+        let is_root = self.request.owner.is_empty();
+        let max = if is_root { RECORD_BYTES_MAX } else { OWNER_RECORD_BYTES_MAX };
         totals.push((Total::Payer(self.payer()), max));
 
-        totals.extend(self.evictable_for().map(|name| (Total::Evictable(name), usize::MAX)));
-        totals.push((Total::Unexpired, usize::MAX));
+        totals.extend(self.evictable_for().map(|name| (Total::Evictable(name), UNLIMITED)));
+        totals.push((Total::Unexpired, UNLIMITED));
         totals
     }
 }
@@ -331,7 +332,7 @@ impl Records {
                     "{} has too many unexpired certificates: their records fill its share of {} MiB. Wait until some expire, or ask an admin to free the space: coffer cert revoke --requester",
                     if name.is_empty() { "root" } else { name },
                     max.div_ceil(1 << 20)
-)));
+                )));
             }
         }
         Ok(())
