@@ -233,21 +233,17 @@ impl Heads {
         let Some(raft_id) = node.raft_id else { return };
 
         if let Some(previous) = self.published_by(node).copied() {
-            let is_stale = |log: Log| {
-                log.select(reports).earlier.number != log.select(&previous.chains).head.number
-            };
-            if Log::ALL.into_iter().any(is_stale) {
+            let mut pairs = reports.iter().zip(&previous.chains);
+            if pairs.any(|(report, chain)| report.earlier.number != chain.head.number) {
                 return;
             }
 
+            // Use the stored retention periods, not the one that comes with this report.
+            let longest_keep_secs = self.keep_secs();
             for log in Log::ALL {
-                let losses = log.select(reports).losses(
-                    log,
-                    log.select(&previous.chains),
-                    previous.at,
-                    self.keep_secs(),
-                    time,
-                );
+                let report = log.select(reports);
+                let chain = log.select(&previous.chains);
+                let losses = report.losses(log, chain, previous.at, longest_keep_secs, time);
                 self.record_losses(node, log, &losses, time);
             }
         }

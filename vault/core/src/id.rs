@@ -21,35 +21,27 @@ pub struct ObjectId([u8; LEN]);
 impl ObjectId {
     /// Creates an ID with about 129 random bits. This sets the entropy's top bit and encodes the
     /// result in base 36. The first digit is dropped, because setting that bit makes it
-    /// predictable.
-    pub fn from_entropy(mut entropy: [u8; ENTROPY_BYTES]) -> Self {
-        if let Some(first) = entropy.first_mut() {
-            *first |= 0x80;
+    /// predictable, and so is the last.
+    pub fn from_entropy(entropy: [u8; ENTROPY_BYTES]) -> Self {
+        // The number is too large for a `u128`, so it is held in 32-bit limbs.
+        let [first, rest @ ..] = entropy;
+        let mut limbs = [u32::from(first | 0x80), 0, 0, 0, 0];
+        let (words, _) = rest.as_chunks();
+        for (limb, word) in limbs.iter_mut().skip(1).zip(words) {
+            *limb = u32::from_be_bytes(*word);
         }
 
-        let mut limbs = [0_u32; 5];
-        let (first, rest) =
-            entropy.split_first().map_or((0, &[][..]), |(first, rest)| (*first, rest));
-        let words = rest.as_chunks().0.iter().map(|word| u32::from_be_bytes(*word));
-        for (limb, word) in limbs.iter_mut().zip([u32::from(first)].into_iter().chain(words)) {
-            *limb = word;
-        }
-
-        // A 136-bit number with its top bit set has 27 base-36 digits. The ID omits the first and
-        // the last digit.
-        let mut digits = [0_u8; 27];
+        // A 136-bit number with its top bit set has 27 base-36 digits.
+        let mut digits = [0_u8; LEN + 2];
         for chunk in digits.rchunks_mut(5) {
-            let mut remainder = divide(&mut limbs);
+            let mut remainder = saturate::<usize>(divide(&mut limbs));
             for digit in chunk.iter_mut().rev() {
-                *digit = u8::try_from(remainder.wrapping_rem(36)).unwrap_or_default();
-                remainder = remainder.wrapping_div(36);
+                *digit = *DIGITS.get(remainder % 36).expect("there are 36 digits");
+                remainder /= 36;
             }
         }
 
-        let mut text = [0_u8; LEN];
-        for (byte, digit) in text.iter_mut().zip(digits.iter().skip(1)) {
-            *byte = DIGITS.get(usize::from(*digit)).copied().unwrap_or(b'0');
-        }
+        let [_, text @ .., _] = digits;
         Self(text)
     }
 

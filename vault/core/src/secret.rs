@@ -287,19 +287,20 @@ impl Secret {
         // Canary tasks were reading the pending version instead of `current`. If the canary was
         // abandoned, record this as if the `current` label had been moved away from the pending
         // version.
-        let canary_version = before.canary_version().filter(|number| {
-            ![self.canary_version(), Some(self.current())].contains(&Some(*number))
-        });
-        if let Some(number) = canary_version {
+        if let Some(number) = before.canary_version()
+            && self.canary_version() != Some(number)
+            && self.current() != number
+        {
             self.change_lifecycle(|lifecycle| lifecycle.rolled_back.insert(number));
             moves.insert(Move { label: VersionLabel::current(), number, index });
         }
 
-        let moved =
-            before.tags.iter().filter(|(label, number)| self.tags.get(label) != Some(*number));
-        for (label, number) in moved {
-            moves.insert(Move { label: label.clone(), number, index });
+        for (label, number) in before.tags.iter() {
+            if self.tags.get(label) != Some(number) {
+                moves.insert(Move { label: label.clone(), number, index });
+            }
         }
+        // `standby` is derived from the other labels, so it is not among the tags.
         if before.standby() != self.standby() {
             moves.insert(Move { label: VersionLabel::standby(), number: before.standby(), index });
         }

@@ -58,7 +58,7 @@ impl Timestamp {
 
     /// Formats the time as RFC 3339 with whole seconds, for display: `2026-11-20T20:31:12Z`.
     pub fn to_second(self) -> String {
-        Self(self.secs().saturating_mul(1_000_000_000)).short()
+        Self::from_secs(self.secs()).short()
     }
 
     /// Adds `ns` nanoseconds, saturating on overflow.
@@ -102,6 +102,7 @@ pub fn format_duration(secs: u64) -> String {
 /// syntax is Go's, without a sign, and with `d` for days.
 pub fn parse_duration(text: &str) -> Option<u64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    // Only zero may lack a unit.
     let mut rest = if text == "0" { "0s" } else { text };
     let mut total_ns = 0_u64;
 
@@ -110,7 +111,7 @@ pub fn parse_duration(text: &str) -> Option<u64> {
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
         let unit_ns: u128 = match unit {
             "ns" => 1,
-            "us" | "\u{b5}s" => 1_000,
+            "us" | "\u{b5}s" => 1_000, // the micro sign
             "ms" => 1_000_000,
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
@@ -119,6 +120,7 @@ pub fn parse_duration(text: &str) -> Option<u64> {
             _ => return None,
         };
 
+        // Use integers to stay exact: `1.25` is 125 divided by 100.
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let digits: u128 = [whole, fraction].concat().parse().ok()?;
         let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;

@@ -5,7 +5,7 @@ mod note;
 
 pub use note::Note;
 
-use crate::access::{Binding, Permissions, Policy, PolicyChange, Session, SessionOrigin};
+use crate::access::{Binding, Identity, Permissions, Policy, PolicyChange, Session, SessionOrigin};
 use crate::time::Timestamp;
 
 /// A caller's details. They are stored as text because the record may outlive the identity and the
@@ -26,28 +26,29 @@ impl Attribution {
     /// Returns the attribution for a login. It names the new session and, if the credentials match
     /// an identity, that identity.
     pub(crate) fn of_login(policy: &Policy, change: &PolicyChange, now: Timestamp) -> Option<Self> {
-        let (name, key, origin) = if let PolicyChange::Login { session, by: ssh_key, code } = change
-        {
-            let name = policy
-                .identity_for_ssh_key(*ssh_key, *code, now)
-                .map(|identity| identity.name.clone());
-            (name, *session, SessionOrigin::SshKey(*ssh_key))
-        } else if let PolicyChange::TokenLogin { session, token, from, .. } = change {
-            let name =
-                policy.token_owner(*token, *from, now).map(|(identity, _)| identity.name.clone());
-            (name, *session, SessionOrigin::Token(*token))
-        } else if let PolicyChange::JwtLogin(entry) = change {
-            let name = policy.identity_for_jwt(entry, now).map(|identity| identity.name.clone());
-            (name, entry.session, SessionOrigin::Jwt(entry.login.clone()))
-        } else {
-            return None;
-        };
+        // The sessions below are only formatted, so their expiry does not matter.
+        if let PolicyChange::Login { session, by: ssh_key, code } = change {
+            let identity = policy.identity_for_ssh_key(*ssh_key, *code, now).ok();
+            let session = Session::new(*session, SessionOrigin::SshKey(*ssh_key), now);
+            return Some(Self::of_session(identity, &session));
+        }
 
-        let identity = name.map_or_default(|name| name.to_string());
-        let is_by_device_flow =
-            matches!(change, PolicyChange::JwtLogin(entry) if entry.is_by_device_flow);
-        let login = Session { is_by_device_flow, ..Session::new(key, origin, now) }.to_string();
-        Some(Self { identity, login, ..Self::default() })
+        if let PolicyChange::TokenLogin { session, token, from, .. } = change {
+            let owner = policy.token_owner(*token, *from, now).ok();
+            let session = Session::new(*session, SessionOrigin::Token(*token), now);
+            return Some(Self::of_session(owner.map(|(identity, _)| &**identity), &session));
+        }
+
+        let PolicyChange::JwtLogin(entry) = change else { return None };
+        let identity = policy.identity_for_jwt(entry, now).ok();
+        let mut session = Session::new(entry.session, SessionOrigin::Jwt(entry.login.clone()), now);
+        session.is_by_device_flow = entry.is_by_device_flow;
+        Some(Self::of_session(identity.as_deref(), &session))
+    }
+
+    fn of_session(identity: Option<&Identity>, session: &Session) -> Self {
+        let identity = identity.map_or_default(|identity| identity.name.to_string());
+        Self { identity, login: session.to_string(), ..Self::default() }
     }
 
     /// Returns the attribution for a caller and the binding that allowed its call. Returns `None`
@@ -59,9 +60,7 @@ impl Attribution {
     ) -> Option<Self> {
         let is_identified = permissions.identity().is_some() || permissions.session().is_some();
         (is_identified || binding.is_some() || !detail.is_empty()).then(|| Self {
-            identity: permissions
-                .identity()
-                .map_or_else(String::new, |identity| identity.name.as_str().into()),
+            identity: permissions.identity().map_or_default(|caller| caller.name.as_str().into()),
             login: permissions.session().map_or_else(String::new, ToString::to_string),
             binding: binding.map_or_else(String::new, Binding::text),
             detail,

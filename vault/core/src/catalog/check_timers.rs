@@ -50,6 +50,13 @@ struct Timer {
     critical_since_ms: Option<u64>,
 }
 
+struct DueCheck<'a> {
+    due_ms: u64,
+    key: CheckKey,
+    instance: &'a Registration,
+    check: &'a CheckSpec,
+}
+
 impl CheckTimers {
     /// Restarts all timers, because this manager may have missed updates.
     pub fn reset(&mut self) {
@@ -69,6 +76,7 @@ impl CheckTimers {
     pub fn report(&mut self, state: &State, now: Timestamp, now_ms: u64) -> Option<CheckReport> {
         let registrations = state.registrations();
         let now_secs = now_ms / 1_000;
+
         self.timers.retain(|(serial, _), _| registrations.get(*serial).is_some());
         self.reports.retain(|_, bucket| !bucket.is_full(now_secs));
 
@@ -80,13 +88,15 @@ impl CheckTimers {
                 let is_allowed =
                     permissions.may(Verb::Register, Kind::Service, instance.spec.service.as_str());
                 let recorded = instance.spec.checks.iter().map(|check| &check.status);
-                match self.statuses(instance, now_ms).filter(|_| is_allowed) {
-                    Some(statuses) if recorded.eq(&statuses) => (),
-                    Some(statuses) => changed.push((instance.serial, statuses)),
-                    None => report.expired.push(instance.serial),
+                match self.statuses(instance, now_ms) {
+                    Some(statuses) if is_allowed && recorded.eq(&statuses) => (),
+                    Some(statuses) if is_allowed => changed.push((instance.serial, statuses)),
+                    // It has been critical for too long, or its owner may no longer register it.
+                    Some(_) | None => report.expired.push(instance.serial),
                 }
             }
 
+            // A change that is over the rate limit is found again on a later call.
             let bucket =
                 self.reports.entry(owner.id).or_insert_with(|| TokenBucket::new(REPORTS, now_secs));
             if !changed.is_empty() && bucket.has_tokens(now_secs) {
@@ -109,14 +119,16 @@ impl CheckTimers {
         for instance in state.registrations().iter() {
             for (key, check) in checks(instance) {
                 let due_ms = self.timer(key, check, now_ms).due_ms;
-                let is_due = due_ms <= now_ms && !self.running.contains_key(&key);
-                let probe = check.probe.as_ref().filter(|_| is_due);
-                due.extend(probe.map(|probe| (due_ms, key, instance, check, probe)));
+                due.push(DueCheck { due_ms, key, instance, check });
             }
         }
-        due.sort_by_key(|(due_ms, ..)| *due_ms);
+        due.retain(|check| check.due_ms <= now_ms && !self.running.contains_key(&check.key));
+        due.sort_by_key(|check| check.due_ms);
+
         let mut started = Vec::new();
-        for (_, key, instance, check, probe) in due {
+        for DueCheck { key, instance, check, .. } in due {
+            let Some(probe) = &check.probe else { continue };
+
             // Coffer may have started to use the port since the check was registered.
             if probe.require_allowed(instance.agent, reserved_ports).is_err() {
                 self.timer(key, check, now_ms).observe(Health::Critical);
@@ -124,9 +136,11 @@ impl CheckTimers {
                 let interval_ms = check.period_ms.max(INTERVAL_MS_MIN);
                 self.timer(key, check, now_ms).due_ms = now_ms.saturating_add(interval_ms);
                 self.running.insert(key, instance.owner.id);
-                let timeout_ms =
-                    Some(check.timeout_ms).filter(|ms| (1..TIMEOUT_MS_MAX).contains(ms));
-                let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_MAX);
+
+                let timeout_ms = match check.timeout_ms {
+                    0 => TIMEOUT_MS_MAX,
+                    requested => requested.min(TIMEOUT_MS_MAX),
+                };
                 started.push(DueProbe { target: probe.clone(), timeout_ms, check: key });
             }
         }

@@ -16,6 +16,8 @@ const CHECKS_MAX: usize = 8;
 const INSTANCE_BYTES_MAX: usize = 8 << 10;
 /// The memory overhead of one string.
 const STRING_BYTES: usize = 32;
+/// The IDs that clients treat as checks of the whole node, which other teams may share.
+const NODE_CHECK_IDS: [&str; 2] = ["serfHealth", "_node_maintenance"];
 const HTTP_PORT: u16 = 80;
 /// The IPv6 counterpart of the link-local address on which EC2 serves credentials.
 const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
@@ -86,29 +88,25 @@ impl InstanceSpec {
             return Err(InstanceError::TooManyChecks);
         }
 
-        let ids = || self.checks.iter().map(|check| &check.id).chain([&self.id]);
-        let is_printable = |id: &str| id.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-        if !ids().all(|id| (1..=ID_BYTES_MAX).contains(&id.len()) && is_printable(id)) {
+        if !is_valid_id(&self.id) || !self.checks.iter().all(|check| is_valid_id(&check.id)) {
             return Err(InstanceError::Id);
         }
 
         if self.checks.iter().any(|check| check.period_ms == 0) {
             return Err(InstanceError::Field("check", "a TTL, or HTTP or TCP with an Interval"));
         }
-        // Clients treat these as checks of the whole node, which other teams may share.
-        if self.checks.iter().any(|check| ["serfHealth", "_node_maintenance"].contains(&&*check.id))
-        {
+        if self.checks.iter().any(|check| NODE_CHECK_IDS.contains(&check.id.as_str())) {
             return Err(InstanceError::Field("CheckID", "an ID that Consul does not reserve"));
         }
-
-        let names = self.checks.iter().map(|check| &check.name);
-        if names.clone().any(|name| json_bytes(name) > CHECK_NAME_BYTES_MAX) {
+        if self.checks.iter().any(|check| json_bytes(&check.name) > CHECK_NAME_BYTES_MAX) {
             return Err(InstanceError::Field("check Name", "at most 256 bytes"));
         }
 
+        // Count each string as the catalog will list it, which is in JSON.
+        let checks = self.checks.iter().flat_map(|check| [&check.id, &check.name]);
         let paths = self.probes().filter_map(|probe| probe.path.as_ref());
         let meta = self.meta.as_map().iter().flat_map(|(key, value)| [key, value]);
-        let texts = ids().chain(names).chain(paths).chain(meta).chain(self.tags.iter());
+        let texts = checks.chain([&self.id]).chain(paths).chain(meta).chain(self.tags.iter());
         let bytes: usize = texts.map(|text| json_bytes(text).saturating_add(STRING_BYTES)).sum();
         if bytes > INSTANCE_BYTES_MAX { Err(InstanceError::TooLarge) } else { Ok(self) }
     }
@@ -178,6 +176,10 @@ impl Probe {
         }
         if reserved_ports.contains(&port) { Err(InstanceError::ReservedPort(port)) } else { Ok(()) }
     }
+}
+
+fn is_valid_id(id: &str) -> bool {
+    (1..=ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
 
 /// Returns whether an address is special, or means something different on each host.

@@ -175,18 +175,16 @@ impl Backups {
     pub(crate) fn apply(&mut self, now: Timestamp, change: BackupChange) -> bool {
         match change {
             BackupChange::Set(schedule) => {
+                // A new schedule ends any pause, pending request or series of failures.
                 let Self { completed, restored_on, .. } = *self;
                 *self = Self { schedule, set_at: now, completed, restored_on, ..Self::default() };
             }
-            BackupChange::Request(node) => {
-                if self.active_schedule().is_none() {
-                    return false;
-                }
-                self.pending = Some(PendingBackup { node, at: now });
-            }
+            BackupChange::Request(_) if self.active_schedule().is_none() => return false,
+            BackupChange::Request(node) => self.pending = Some(PendingBackup { node, at: now }),
             BackupChange::Report(pending, _) if self.pending != Some(pending) => return false,
             BackupChange::Report(PendingBackup { node, .. }, Ok((index, bytes))) => {
-                (self.pending, self.failed) = (None, None);
+                self.pending = None;
+                self.failed = None;
                 self.completed = Some(CompletedBackup { node, at: now, index, bytes });
             }
             BackupChange::Report(pending, Err(reason)) => {
@@ -197,9 +195,7 @@ impl Backups {
     }
 
     fn record_failure(&mut self, node: NodeId, now: Timestamp, mut reason: String) {
-        while reason.len() > BACKUP_FAILURE_BYTES_MAX {
-            reason.pop();
-        }
+        reason.truncate(reason.floor_char_boundary(BACKUP_FAILURE_BYTES_MAX));
         let failures = self.failed.as_ref().map_or(0, |failed| failed.consecutive);
         self.pending = None;
         self.failed =

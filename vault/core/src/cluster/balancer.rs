@@ -91,6 +91,7 @@ impl Balancers {
             };
 
             let network = Network::parse(network).or(Err(BalancerError::Form))?;
+            // A listed address is trusted to say who the client is.
             if network.is_everything() {
                 return Err(BalancerError::Everyone(network));
             }

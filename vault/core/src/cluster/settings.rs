@@ -119,24 +119,15 @@ impl fmt::Display for SettingsChange {
             self;
         let ApiChange { addr, names, certificate, consul, dns, balancers, min_tls } = api;
 
-        let list =
-            |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(",") };
-        let certificate = certificate.map(|certificate| {
-            list(certificate.secrets().iter().flatten().map(ToString::to_string).collect())
-        });
-
         let settings = [
             ("task-history-limit", task_history.map(|limit| limit.to_string())),
             ("keep-deleted", keep_deleted_secs.map(format_duration)),
             ("cert-expiry", cert_expiry_secs.map(format_duration)),
-            (
-                "labels",
-                labels.as_ref().map(|labels| list(labels.as_map().keys().cloned().collect())),
-            ),
+            ("labels", labels.as_ref().map(|labels| list(labels.as_map().keys()))),
             ("force-rotate", force_rotate.map(|count| count.to_string())),
             ("api-addr", addr.map(|addr| addr.to_string())),
-            ("api-name", names.as_ref().map(|names| list(names.as_slice().to_vec()))),
-            ("api-cert", certificate),
+            ("api-name", names.as_ref().map(|names| list(names.as_slice()))),
+            ("api-cert", certificate.map(|source| list(source.secrets().iter().flatten()))),
             ("consul-addr", consul.map(|addr| addr.to_string())),
             ("dns-addr", dns.map(|addr| addr.to_string())),
             ("load-balancer", balancers.as_ref().map(|balancers| list(balancers.to_strings()))),
@@ -144,9 +135,18 @@ impl fmt::Display for SettingsChange {
         ];
 
         f.write_str("set")?;
-        let mut changed = settings.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        changed.try_for_each(|(name, value)| write!(f, " {name}={value}"))
+        for (name, value) in settings {
+            let Some(value) = value else { continue };
+            write!(f, " {name}={value}")?;
+        }
+        Ok(())
     }
+}
+
+/// Formats the value of a flag that takes a list.
+fn list(items: impl IntoIterator<Item = impl fmt::Display>) -> String {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.is_empty() { "none".to_owned() } else { items.join(",") }
 }
 
 #[cfg(test)]

@@ -107,10 +107,13 @@ impl Stamper {
     /// Returns the current times, given the local clocks.
     pub fn times(&mut self, local: ClockReading) -> Times {
         let course = self.extrapolated_time(local.steady_ns);
-        let mut clocks = self.voters_clocks(local);
+        let clocks = self.voters_clocks(local);
         let voters = self.other_voters.len().saturating_add(self.is_voter.into());
+
         let behind_count = clocks.partition_point(|clock| *clock < course);
         self.set_slowed(behind_count > voters / 2, ClockReading { wall: course, ..local });
+
+        // The latest time that a majority of the clocks has reached, if that many are known.
         let reached = clocks.iter().rev().nth(voters / 2).copied();
         let target = match reached {
             // No cluster has been created yet, or this manager has not received its state.
@@ -119,25 +122,21 @@ impl Stamper {
             Some(_) if self.is_voter && voters == 1 => self.single_voter_time(local, course),
             reached => reached,
         };
-        // Prefer the local clock when it agrees, because the others are known only approximately.
-        let target = target.map(|time| if is_near(time, local.wall) { local.wall } else { time });
-        let stamp = target.map_or(course, |time| time.max(course));
-        let is_unsure = reached.is_none() && !self.has_resumed;
+        let stamp = match target {
+            // Prefer the local clock when it agrees, because the others are only approximate.
+            Some(time) if is_near(time, local.wall) => course.max(local.wall),
+            Some(time) => course.max(time),
+            None => course,
+        };
 
-        // The cluster's time breaks a tie, such as between the clocks of two managers.
-        if clocks.len().is_multiple_of(2) {
-            clocks.insert(clocks.partition_point(|clock| *clock < stamp), stamp);
-        }
-        let median = clocks.get(clocks.len() / 2).copied().filter(|_| reached.is_some());
+        // After a restart, the length of the outage is unknown until enough clocks are.
+        let is_unsure = reached.is_none() && !self.has_resumed;
+        let now = if is_unsure { stamp.max(local.wall) } else { stamp };
+
+        let median = if reached.is_some() { median(clocks, stamp) } else { None };
         let outvoting = median.filter(|median| median.distance(local.wall) > CLOCK_WRONG_NS);
-        Times {
-            era: self.era,
-            stamp,
-            now: if is_unsure { stamp.max(local.wall) } else { stamp },
-            wall: outvoting.unwrap_or(local.wall),
-            median,
-            is_outvoted: outvoting.is_some(),
-        }
+        let wall = outvoting.unwrap_or(local.wall);
+        Times { era: self.era, stamp, now, wall, median, is_outvoted: outvoting.is_some() }
     }
 
     /// Advances the newest timestamp by the steady clock. While slowed, it loses 0.1 %, so that
@@ -190,6 +189,14 @@ fn resumed_at(sorted_clocks: &[Timestamp], last: Timestamp) -> Option<Timestamp>
     let behind_count = sorted_clocks.partition_point(|clock| last.since(*clock) > HOLD_NS);
     let plausible = sorted_clocks.get(behind_count..)?;
     plausible.get(plausible.len().saturating_sub(1) / 2).copied()
+}
+
+/// Returns the median clock. The cluster's time breaks a tie, such as between two managers.
+fn median(mut sorted_clocks: Vec<Timestamp>, stamp: Timestamp) -> Option<Timestamp> {
+    if sorted_clocks.len().is_multiple_of(2) {
+        sorted_clocks.insert(sorted_clocks.partition_point(|clock| *clock < stamp), stamp);
+    }
+    sorted_clocks.get(sorted_clocks.len() / 2).copied()
 }
 
 fn is_near(a: Timestamp, b: Timestamp) -> bool {

@@ -69,8 +69,10 @@ impl TaskSpec {
         object: &[u8],
     ) -> Result<FieldVariables, FieldValueError> {
         let environment = &self.environment;
+        // A value that is not a JSON object has no fields.
         let mut fields = fields::split(object).unwrap_or_default();
 
+        // If the set of variables is fixed, a field that was added later must not extend it.
         if !environment.fixed_names.is_empty() {
             let fixed = environment.field_sources.get(&grant.object);
             fields.retain(|(name, _)| {
@@ -83,13 +85,13 @@ impl TaskSpec {
 
         let mut result = FieldVariables::default();
         for (name, value) in fields {
-            let variable = variable_for(&name).filter(|_| name.len() <= NAME_BYTES_MAX);
+            let variable = if name.len() <= NAME_BYTES_MAX { variable_for(&name) } else { None };
             let Some(variable) = variable else {
                 result.omissions.push(FieldOmission::Name);
                 continue;
             };
 
-            let is_allowed = environment.allowed.contains(&variable);
+            // A grant with `env=` takes precedence, so nothing is missing.
             if self.grants_variable_by_name(&variable) {
                 continue;
             }
@@ -97,6 +99,8 @@ impl TaskSpec {
                 result.omissions.push(FieldOmission::Ambiguous(variable));
                 continue;
             }
+
+            let is_allowed = environment.allowed.contains(&variable);
             if !is_allowed && is_dangerous(&variable) {
                 result.omissions.push(FieldOmission::Dangerous(variable));
                 continue;
@@ -110,6 +114,7 @@ impl TaskSpec {
             }
             result.values.insert(variable, value);
         }
+
         Ok(result)
     }
 

@@ -57,38 +57,46 @@ pub fn fingerprints(
     fingerprints
 }
 
+/// Computes the fingerprints of the whole value, and of an object's private fields.
+///
 /// This must not be inlined, because `wipe_stack` cannot reach its caller's own frame.
 #[inline(never)]
 fn compute(key: &[u8], id: ObjectId, is_object: bool, value: &Plaintext) -> Vec<Fingerprint> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key);
     let mut fingerprints = Vec::new();
-    let mut add = |kind, text: &[u8], is_portable: bool| {
+    let mut add = |kind, text: &[u8]| {
         // A trailing newline does not make a new password.
         let text = text.trim_ascii();
         let tag = hmac::sign(&key, text);
+
+        // Salt with the ID, so that equal values in unrelated secrets do not match.
         let mut salted = digest::Context::new(&digest::SHA256);
         salted.update(id.as_bytes());
         salted.update(tag.as_ref());
         fingerprints.push(Fingerprint::new(kind, salted.finish().as_ref()));
+
+        // Other secrets can match an object's fields, but not the object as a whole.
+        let is_portable = kind == Fingerprint::FIELD || !is_object;
         if is_portable && text.len() >= PORTABLE_BYTES_MIN {
             fingerprints.push(Fingerprint::new(Fingerprint::PORTABLE, tag.as_ref()));
         }
     };
 
-    add(Fingerprint::WHOLE, value.expose(), !is_object);
+    add(Fingerprint::WHOLE, value.expose());
 
-    let fields = is_object.then(|| fields::split(value.expose()).ok()).flatten();
-    let mut private = fields.iter().flatten().filter(|(name, value)| {
+    let fields =
+        if is_object { fields::split(value.expose()).unwrap_or_default() } else { Vec::new() };
+    let mut private = fields.iter().filter(|(name, value)| {
         !PUBLIC_FIELDS.iter().any(|public| public.eq_ignore_ascii_case(name))
             && !matches!(value.expose(), b"" | b"true" | b"false" | b"null")
     });
     for (_, value) in private.by_ref().take(FIELDS_FOLLOWED_MAX) {
-        add(Fingerprint::FIELD, value.expose(), true);
+        add(Fingerprint::FIELD, value.expose());
     }
 
     if private.next().is_some() {
         // Assume that the remaining fields never change.
-        add(Fingerprint::FIELD, b"", false);
+        add(Fingerprint::FIELD, b"");
     }
 
     fingerprints

@@ -204,30 +204,34 @@ impl Links {
 }
 
 impl Ledger {
+    /// Makes room in two stages: the oldest exact links become broader, and then the oldest of
+    /// those lose their party.
     fn merge_oldest(&mut self, team: &Names) {
         let ends = self.exact.iter().filter_map(|(link, spans)| Some((spans.last()?.until, link)));
         for link in oldest_quarter(ends, LEDGER_LINKS_MAX) {
+            let (party, target) = &link;
             for span in self.exact.remove(&link).unwrap_or_default() {
-                self.add_merged((link.0.widened(), link.1.widened(team)), span);
+                self.add_merged((party.widened(), target.widened(team)), span);
             }
         }
 
-        // Grants are bounded by the number of secrets instead.
+        // The links of workloads are grants, which the number of secrets already bounds.
         let named = self.merged.iter().filter(|((party, _), _)| party.workload().is_none());
         let ends = named.map(|(link, span)| (span.until, link));
         for link in oldest_quarter(ends, LEDGER_MERGED_LINKS_MAX) {
             let Some(span) = self.merged.remove(&link) else { continue };
-            // A token that the history has forgotten gets an error instead of a report.
-            if matches!(link.0, Party::Token(_)) {
+            let (party, target) = link;
+            // Drop a token's link. A report on a forgotten token fails, so it cannot be incomplete.
+            if matches!(party, Party::Token(_)) {
                 continue;
             }
 
-            let target = match link.1.names() {
+            let widened = match target.names() {
                 _ if team.is_all() => Target::Cluster,
                 Some(names) => Target::Names(names.clone(), None),
-                None => link.1,
+                None => target,
             };
-            self.add_merged((Party::Anyone, target), span);
+            self.add_merged((Party::Anyone, widened), span);
         }
     }
 

@@ -83,6 +83,7 @@ impl Sightings {
     /// Notes that `after` replaces `before`, and updates the tenures of its versions.
     pub(crate) fn update(&mut self, before: Option<&Secret>, after: &mut Secret, now: Timestamp) {
         let is_renamed = before.is_some_and(|before| before.name != after.name);
+        // The versions that tasks get from now on.
         let delivered = [Some(after.current()), after.canary_version()];
 
         for version in after.versions.iter_mut() {
@@ -94,14 +95,16 @@ impl Sightings {
                 version.tenure = Tenure { since: now, current: None };
             }
 
-            let current = &mut version.tenure.current;
-            *current = if delivered.contains(&Some(version.number)) {
-                Some(current.iter().copied().fold(Span::since(now), Span::merge))
-            } else {
-                current.map(|span| span.ended(now))
+            // A version that becomes current again keeps one span, which includes the gap.
+            let is_delivered = delivered.contains(&Some(version.number));
+            version.tenure.current = match version.tenure.current {
+                Some(span) if is_delivered => Some(Span::since(now).merge(span)),
+                None if is_delivered => Some(Span::since(now)),
+                previous => previous.map(|span| span.ended(now)),
             };
         }
 
+        // Remember the versions that are no longer available under the old name.
         let Some(before) = before else { return };
         for version in &before.versions {
             let is_dropped = after.version(version.number).is_none();

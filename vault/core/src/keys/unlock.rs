@@ -35,6 +35,8 @@ impl UnlockKey {
             return Err(KeyTextError);
         }
 
+        // This decodes by hand, so that no table is indexed with a secret digit and no copy of the
+        // key is left behind. `pending` holds the `bits` bits that do not fill a byte yet.
         let mut key = Box::new(Zeroizing::new([0; KEY_BYTES]));
         let mut pending = 0_u32;
         let mut bits = 0_u32;

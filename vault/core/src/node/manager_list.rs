@@ -109,7 +109,8 @@ impl TrustedManagers {
     /// trusted until the next refresh.
     #[must_use]
     pub fn updated_from(self, statements: &[Statement]) -> Self {
-        if let ([], Some(first)) = (self.electors.as_slice(), statements.first()) {
+        let Some(first) = statements.first() else { return self };
+        if self.electors.is_empty() {
             // No managers are known yet, so accept the first list.
             return Self { managers: first.managers.clone(), electors: first.managers.clone() };
         }
@@ -123,19 +124,16 @@ impl TrustedManagers {
         // If none of the electors responded, fall back to the responses of managers that were added
         // after the electors were last updated.
         let counted = if from_electors.is_empty() { statements } else { &from_electors };
-        if counted.is_empty() {
-            return self;
-        }
 
         let known_ids = self.candidates().iter().map(|manager| manager.id).collect();
         let managers = confirmed_managers(&known_ids, counted);
-        if managers.is_empty() {
-            return Self { managers, ..self };
-        }
 
+        // Never end up without electors, or the next list would be accepted unchecked.
         let has_majority = from_electors.len().saturating_mul(2) > electors.len();
-        let electors = if has_majority { managers.clone() } else { self.electors };
-        Self { managers, electors }
+        if has_majority && !managers.is_empty() {
+            return Self { electors: managers.clone(), managers };
+        }
+        Self { managers, ..self }
     }
 }
 

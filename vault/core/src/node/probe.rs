@@ -36,27 +36,18 @@ pub fn liveness_problems(state: ProbeState) -> Vec<String> {
 /// Returns the reasons that the node should not receive requests. Empty if it is ready.
 pub fn readiness_problems(state: ProbeState) -> Vec<String> {
     let mut reasons = liveness_problems(state);
-    match state {
+    let reason = match state {
         ProbeState::NoCluster => {
-            reasons.push(
-                "this node is not in a cluster: run coffer cluster init or coffer cluster join"
-                    .to_owned(),
-            );
+            "this node is not in a cluster: run coffer cluster init or coffer cluster join"
         }
-        ProbeState::Locked => {
-            reasons.push("this manager is locked: coffer cluster unlock".to_owned());
+        ProbeState::Locked => "this manager is locked: coffer cluster unlock",
+        ProbeState::Manager(status) if !status.has_leader => "no leader is known",
+        ProbeState::Manager(status) if !status.is_caught_up => {
+            "a read timed out: this manager has not caught up, or the leader lost its majority"
         }
-        ProbeState::Manager(ServingStatus { has_leader: false, .. }) => {
-            reasons.push("no leader is known".to_owned());
-        }
-        ProbeState::Manager(ServingStatus { is_caught_up: false, .. }) => {
-            reasons.push(
-                "a read timed out: this manager has not caught up, or the leader lost its majority"
-                    .to_owned(),
-            );
-        }
-        ProbeState::Manager(_) => {}
-    }
+        ProbeState::Manager(_) => return reasons,
+    };
+    reasons.push(reason.to_owned());
     reasons
 }
 

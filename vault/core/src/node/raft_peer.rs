@@ -73,42 +73,46 @@ impl RaftPeer {
         self.is_key_due || self.next_key.is_some()
     }
 
-    /// Returns the Raft peer record after a change, or `None` if the change does not fit its current state.
+    /// Returns the record after a change, or `None` if the change expects another state.
     #[must_use]
-    pub fn with_change(self, change: RaftPeerChange) -> Option<Self> {
+    pub fn with_change(mut self, change: RaftPeerChange) -> Option<Self> {
+        if !self.is_expected_by(change) {
+            return None;
+        }
+
         match change {
-            RaftPeerChange::Admit { replaces, key } => {
-                let is_valid = self.peer_key == replaces && self.demotion.is_none();
-                is_valid.then(|| Self::with_key(key))
+            RaftPeerChange::Admit { key, .. } => self = Self::with_key(key),
+            RaftPeerChange::AddKey { next, .. } => {
+                self.next_key = Some(next);
+                self.is_next_key_known = false;
+                self.is_key_due = false;
+            }
+            RaftPeerChange::ConfirmKey(_) => self.is_next_key_known = true,
+            RaftPeerChange::UseKey(_) => {
+                self.peer_key = self.next_key.take();
+                self.is_next_key_known = false;
+            }
+            RaftPeerChange::StartDemotion => self.demotion = Some(Demotion::Started),
+            RaftPeerChange::FinishDemotion => self = Self::default(),
+            RaftPeerChange::SeeRemoval(_) => self.unseen_removal = None,
+        }
+        Some(self)
+    }
+
+    fn is_expected_by(&self, change: RaftPeerChange) -> bool {
+        match change {
+            RaftPeerChange::Admit { replaces, .. } => {
+                self.peer_key == replaces && self.demotion.is_none()
             }
             RaftPeerChange::AddKey { current, next } => {
-                let is_valid = self.peer_key == Some(current) && self.next_key != Some(next);
-                let next_key = Some(next);
-                is_valid.then_some(Self {
-                    next_key,
-                    is_next_key_known: false,
-                    is_key_due: false,
-                    ..self
-                })
+                self.peer_key == Some(current) && self.next_key != Some(next)
             }
-            RaftPeerChange::ConfirmKey(key) => {
-                (self.next_key == Some(key)).then_some(Self { is_next_key_known: true, ..self })
+            RaftPeerChange::ConfirmKey(key) | RaftPeerChange::UseKey(key) => {
+                self.next_key == Some(key)
             }
-            RaftPeerChange::UseKey(key) => {
-                let peer_key = Some(key);
-                let switched = Self { peer_key, next_key: None, is_next_key_known: false, ..self };
-                (self.next_key == peer_key).then_some(switched)
-            }
-            RaftPeerChange::StartDemotion => {
-                self.demotion.map(|_| Self { demotion: Some(Demotion::Started), ..self })
-            }
-            RaftPeerChange::FinishDemotion => {
-                (self.demotion == Some(Demotion::Started)).then(Self::default)
-            }
-            RaftPeerChange::SeeRemoval(index) => {
-                let is_valid = self.unseen_removal == Some(index);
-                is_valid.then_some(Self { unseen_removal: None, ..self })
-            }
+            RaftPeerChange::StartDemotion => self.demotion.is_some(),
+            RaftPeerChange::FinishDemotion => self.demotion == Some(Demotion::Started),
+            RaftPeerChange::SeeRemoval(index) => self.unseen_removal == Some(index),
         }
     }
 }

@@ -37,16 +37,17 @@ type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict
 pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<Decision> {
     let mut groups = RotationGroups::new();
     let mut previous = std::mem::take(timers);
-    let subscribers = subscribers(state);
+    let subscribers_by_object = subscribers(state);
     let mut canary_targets = CanaryTargets::new();
 
     let secrets = state.canaries(Class::Secret).map(|object| (Class::Secret, object));
     let configs = state.canaries(Class::Config).map(|object| (Class::Config, object));
     for (class, object) in secrets.chain(configs) {
         let Some(version) = object.pending() else { continue };
-        let subscribers = subscribers.get(&object.id).map_or(&[][..], Vec::as_slice);
+        let subscribers = subscribers_by_object.get(&object.id).map_or(&[][..], Vec::as_slice);
         let trial = Trial { state, object, version };
-        let (mut verdict, monitor_ns) = trial.verdict(subscribers, &mut canary_targets);
+
+        let mut verdict = trial.verdict(subscribers, &mut canary_targets);
         if let Some(author) = state.revoked_canary_author(class, object, now) {
             let reason = format!(
                 "{author} started the canary but is no longer allowed to change this {class}"
@@ -59,7 +60,10 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
         let since = previous.0.remove(&key).unwrap_or(now);
         if verdict == Verdict::Healthy {
             timers.0.insert(key, since);
-            let is_monitored = now < since.plus(monitor_ns);
+
+            let periods =
+                subscribers.iter().map(|subscriber| subscriber.service.spec.update.monitor_ns);
+            let is_monitored = now < since.plus(periods.max().unwrap_or(0));
             let expects_open = !subscribers.is_empty() && now < since.plus(OPEN_TIMEOUT_NS);
             if is_monitored || (expects_open && !state.is_opened(object, version.number)) {
                 verdict = Verdict::Wait;
@@ -147,7 +151,12 @@ struct Subscriber<'a> {
 }
 
 /// The nodes and slots that receive a canary version, keyed by service and number of canary tasks.
-type CanaryTargets = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)>;
+type CanaryTargets = BTreeMap<(ServiceId, u8), Targets>;
+
+struct Targets {
+    nodes: BTreeSet<NodeId>,
+    slots: BTreeSet<u64>,
+}
 
 /// A version that is being tried by canary tasks.
 struct Trial<'a> {
@@ -157,25 +166,15 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// Returns the worst verdict among the services, and how long their tasks must stay healthy.
-    fn verdict(
-        &self,
-        subscribers: &[Subscriber<'_>],
-        canary_targets: &mut CanaryTargets,
-    ) -> (Verdict, u64) {
-        let verdicts = subscribers.iter().map(|subscriber| {
-            (
-                self.judge_service(subscriber, canary_targets),
-                subscriber.service.spec.update.monitor_ns,
-            )
-        });
+    /// Returns the worst verdict among the services and the holders of volumes.
+    fn verdict(&self, subscribers: &[Subscriber<'_>], targets: &mut CanaryTargets) -> Verdict {
         let has_volumes = subscribers.iter().any(|subscriber| subscriber.service.spec.is_volume());
         let holders = if has_volumes { self.judge_holders() } else { Verdict::Healthy };
-        verdicts.fold((holders, 0), |(worst, longest), (verdict, monitor_ns)| {
-            (worst.max(verdict), longest.max(monitor_ns))
-        })
+        let services = subscribers.iter().map(|subscriber| self.judge_service(subscriber, targets));
+        services.fold(holders, Verdict::max)
     }
 
+    /// Returns the worst verdict among a service's canary tasks.
     fn judge_service(
         &self,
         subscriber: &Subscriber<'_>,
@@ -183,15 +182,14 @@ impl Trial<'_> {
     ) -> Verdict {
         let Subscriber { service, specs } = subscriber;
         let count = self.object.canary;
-        let is_following = specs.contains(&service.spec_index);
-        let (nodes, slots) = canary_targets.entry((service.id, count)).or_insert_with(|| {
-            (
-                self.state.first_canary_nodes(service.id, count),
-                self.state.first_canary_slots(service.id, count),
-            )
+        let entry = canary_targets.entry((service.id, count));
+        let Targets { nodes, slots } = entry.or_insert_with(|| Targets {
+            nodes: self.state.first_canary_nodes(service.id, count),
+            slots: self.state.first_canary_slots(service.id, count),
         });
 
         let tasks = self.state.tasks().of_service(service.id).filter(|task| {
+            // A global service's tasks have no slot number.
             let is_canary =
                 if task.slot > 0 { slots.contains(&task.slot) } else { nodes.contains(&task.node) };
             // Skip a task that is shutting down, because its replacement will be judged instead.
@@ -202,33 +200,34 @@ impl Trial<'_> {
         let mut worst = Verdict::Healthy;
         let mut healthy = BTreeSet::new();
         for task in tasks {
-            let verdict = self.judge_task(service, task);
-            if verdict == Some(Verdict::Healthy) {
+            let Some(verdict) = self.judge_task(service, task) else { continue };
+            if verdict == Verdict::Healthy {
                 healthy.insert((task.slot, task.node));
             }
-            worst = worst.max(verdict.unwrap_or(Verdict::Healthy));
+            worst = worst.max(verdict);
         }
 
+        // Wait for the canary tasks that have yet to start, unless the current spec has none.
         let spec = &service.spec;
         let slots = slots.iter().filter(|slot| **slot <= spec.replicas);
         let expected = if spec.is_global() { nodes.len() } else { slots.count() };
-        let is_missing = is_following && healthy.len() < expected;
+        let is_missing = specs.contains(&service.spec_index) && healthy.len() < expected;
         if is_missing { worst.max(Verdict::Wait) } else { worst }
     }
 
     /// Judges one task. Returns `None` if the task gives no evidence about the version.
     fn judge_task(&self, service: &Service, task: &Task) -> Option<Verdict> {
         let state = task.status.state;
-        let reported_at = task.status.at;
         let is_long_running = service.spec.restart.condition == RestartCondition::Always;
         let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
-            || state == TaskState::Complete && is_long_running;
+            || (state == TaskState::Complete && is_long_running);
 
         let held = HeldVersion::new(self.object.id, self.version.number);
         if has_failed {
             let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };
-            (reported_at >= self.object.canary_started_at(self.version))
-                .then(|| self.task_failed(service, task, error))
+            // A failure from before the canary says nothing about the new version.
+            let is_recent = task.status.at >= self.object.canary_started_at(self.version);
+            is_recent.then(|| self.task_failed(service, task, error))
         } else if state.has_ended() {
             (state == TaskState::Complete).then_some(Verdict::Healthy)
         } else if state < TaskState::Running {
@@ -236,6 +235,7 @@ impl Trial<'_> {
         } else if task.held.binary_search(&held).is_ok() {
             Some(Verdict::Healthy)
         } else if task.seen >= self.object.meta.version_index {
+            // The task has seen the change, but does not hold the version.
             Some(self.task_failed(service, task, "it could not load the new version"))
         } else {
             Some(Verdict::Wait)

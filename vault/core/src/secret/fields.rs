@@ -181,6 +181,7 @@ fn merge_level(object: &[u8], patch: &[u8]) -> Result<Plaintext, FieldsError> {
 
 /// Removes the whitespace between tokens, and enforces the limits before any parser runs.
 fn compact(json: &[u8]) -> Result<Zeroizing<Vec<u8>>, FieldsError> {
+    // Allocate the full size up front, because reallocating would leave copies behind.
     let mut out = Zeroizing::new(Vec::with_capacity(json.len()));
     let mut depth = 0_usize;
     let mut strings = 0_usize;
@@ -190,10 +191,15 @@ fn compact(json: &[u8]) -> Result<Zeroizing<Vec<u8>>, FieldsError> {
     for &byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
-            _ if is_in_string => (is_in_string, is_escaped) = (byte != b'"', byte == b'\\'),
+            b'\\' if is_in_string => is_escaped = true,
+            b'"' if is_in_string => is_in_string = false,
+            _ if is_in_string => {}
             b' ' | b'\t' | b'\n' | b'\r' => continue,
             b'"' if strings == STRINGS_MAX => return Err(FieldsError::TooManyStrings),
-            b'"' => (is_in_string, strings) = (true, strings.saturating_add(1)),
+            b'"' => {
+                is_in_string = true;
+                strings = strings.saturating_add(1);
+            }
             b'{' | b'[' if depth == DEPTH_MAX => return Err(FieldsError::TooDeep),
             b'{' | b'[' => depth = depth.saturating_add(1),
             b'}' | b']' => depth = depth.saturating_sub(1),
