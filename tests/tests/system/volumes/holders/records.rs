@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Stdio;
 
-use coffer_core::restarts::docker::ContainerFacts;
+use coffer_core::restarts::docker::{ContainerFacts, UNAVAILABLE};
 use coffer_os::clock;
 use coffer_tests::engine::Engine;
 use coffer_tests::{Node, binaries, wait_until};
@@ -58,6 +58,11 @@ fn inspect(engine: &Engine, node: &Node, name: &str) -> ContainerFacts {
         details.facts(request.map(|request| request.at), false)
     });
     facts.error = facts.error.replace(node.run_dir().to_str().unwrap(), "/run/coffer");
+
+    // Coffer's advice follows its refusal, and names this host.
+    if let Some(start) = facts.error.find(UNAVAILABLE) {
+        facts.error.truncate(start + UNAVAILABLE.len());
+    }
     facts
 }
 
