@@ -26,3 +26,9 @@ pub use system::{
     ExclusiveOwner, FileSystem, Options, PublishedSubtree, SavedFileSystem, StartError, StopError,
 };
 pub use tree::{File, NoSuchSubtree, PublishError, SUBTREE_FILES_MAX};
+
+/// Converts between unsigned integer types. A value that does not fit becomes the type's largest,
+/// which has all bits set.
+fn saturate<T: Default + std::ops::Not<Output = T>>(value: impl TryInto<T>) -> T {
+    value.try_into().unwrap_or_else(|_| !T::default())
+}

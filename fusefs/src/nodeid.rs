@@ -4,6 +4,8 @@
 //! Unguessable IDs are not enough to protect a file, so the server also asks the kernel to disable
 //! opening by file handle.
 
+use crate::saturate;
+
 #[expect(
     deprecated,
     reason = "the only keyed hash in std whose output is stable across releases"
@@ -65,8 +67,7 @@ impl NodeIds {
         let mut hasher = SipHasher::new_with_keys(self.key.0, self.key.1);
         hasher.write(&[domain.tag()]);
         for part in parts {
-            let len = u64::try_from(part.len()).unwrap_or(u64::MAX);
-            hasher.write(&len.to_le_bytes());
+            hasher.write(&saturate::<u64>(part.len()).to_le_bytes());
             hasher.write(part);
         }
         hasher.finish()

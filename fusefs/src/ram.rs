@@ -19,6 +19,7 @@ use rustix::mount::{FsMountFlags, FsOpenFlags};
 
 use crate::FileName;
 use crate::mount::{self, RESTRICTED};
+use crate::saturate;
 use crate::tree::{File, SET_DIRECTORY, round_up_to_pages};
 
 /// The temporary symlink that is renamed over [`SET_DIRECTORY`].
@@ -88,10 +89,8 @@ impl RamFiles {
         let target = rustix::fs::readlinkat(&root, SET_DIRECTORY, Vec::new())?;
         let number = target.to_str().ok().and_then(|text| text.strip_prefix("..")?.parse().ok());
         let current: u64 = number.ok_or(io::ErrorKind::InvalidData)?;
-        let replaced = (current.saturating_sub(2 * u64::try_from(REPLACED_MAX).unwrap_or(0))
-            ..current)
-            .map(|number| (number, Instant::now()))
-            .collect();
+        let oldest = current.saturating_sub(saturate(2 * REPLACED_MAX));
+        let replaced = (oldest..current).map(|number| (number, Instant::now())).collect();
         let revisions = Mutex::new(Revisions { current, replaced, ..Revisions::default() });
         let resumed = Self { root, revisions };
         // Remove the temporary symlink and the unfinished revision. Ignore errors, because they

@@ -34,7 +34,8 @@ use crate::errno::errno;
 use crate::name::{NAME_BYTES_MAX, SubtreeId};
 use crate::namespace::is_own_thread;
 use crate::nodeid::{Ino, ROOT};
-use crate::tree::{FsError, Listing, LookupResult};
+use crate::saturate;
+use crate::tree::{FsError, Listing, LookupResult, read_range};
 use gate::Caller;
 use replies::{attr, reply_xattr};
 
@@ -240,9 +241,7 @@ impl Filesystem for Server {
         reply: ReplyData,
     ) {
         if let Some(text) = self.read_events(Ino(ino.0), handle.0, offset) {
-            let start = usize::try_from(offset).unwrap_or(usize::MAX).min(text.len());
-            let end = start.saturating_add(usize::try_from(size).unwrap_or(usize::MAX));
-            let part = text.as_bytes().get(start..end.min(text.len()));
+            let part = text.as_bytes().get(read_range(text.len(), offset, size));
             return reply.data(part.unwrap_or_default());
         }
         // An ordinary `read` call includes a lock owner. A read that fills the page cache for a
@@ -307,10 +306,8 @@ impl Filesystem for Server {
             let kind = if entry.is_directory { FileType::Directory } else { FileType::RegularFile };
             (INodeNo(entry.ino.0), kind, &*entry.name)
         });
-        let skip_count = usize::try_from(offset).unwrap_or(usize::MAX);
-        for (next_offset, (ino, kind, name)) in
-            (1..).zip(dots.into_iter().chain(files)).skip(skip_count)
-        {
+        let entries = (1..).zip(dots.into_iter().chain(files));
+        for (next_offset, (ino, kind, name)) in entries.skip(saturate(offset)) {
             if reply.add(ino, next_offset, kind, name) {
                 break;
             }
@@ -337,7 +334,7 @@ impl Filesystem for Server {
         let ino = self.node(ino);
         let usage = self.gate.tree().usage(ino);
         let blocks = usage.bytes.div_ceil(u64::from(BLOCK_BYTES));
-        let name_max = u32::try_from(NAME_BYTES_MAX).unwrap_or(u32::MAX);
+        let name_max = saturate(NAME_BYTES_MAX);
         reply.statfs(blocks, 0, 0, usage.files, 0, BLOCK_BYTES, name_max, BLOCK_BYTES);
     }
 

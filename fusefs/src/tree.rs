@@ -21,6 +21,7 @@ use coffer_memory::Guarded;
 use crate::name::{FileName, NAME_BYTES_MAX, SubtreeId};
 use crate::namespace::AccessScope;
 use crate::nodeid::{Ino, NodeIds, ROOT};
+use crate::saturate;
 
 pub(crate) use change::Change;
 pub(crate) use listing::Listing;
@@ -43,6 +44,12 @@ const INHERITED_OPENS: u64 = u64::MAX / 2;
 /// Returns the memory used by a file of this size, rounded up to at least one whole page.
 pub(crate) fn round_up_to_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(rustix::param::page_size())
+}
+
+/// Returns the part of a file of `len` bytes that a read request covers.
+pub(crate) fn read_range(len: usize, offset: u64, size: u32) -> Range<usize> {
+    let end = offset.saturating_add(size.into());
+    len.min(saturate(offset))..len.min(saturate(end))
 }
 
 /// The directory whose files all belong to one revision, for readers that need a consistent set.
@@ -334,7 +341,7 @@ impl Leaf {
     }
 
     fn size(&self) -> u64 {
-        self.content().map_or(0, |content| u64::try_from(content.len()).unwrap_or(u64::MAX))
+        self.content().map_or(0, |content| saturate(content.len()))
     }
 }
 
@@ -423,8 +430,7 @@ impl Tree {
             return Ok(dir_attributes(0, 0o555));
         }
         if let Some(directory) = self.directories.get(&ino) {
-            let subdirectories = directory.listing.directories().count();
-            let subdirectories = u32::try_from(subdirectories).unwrap_or(u32::MAX);
+            let subdirectories = saturate(directory.listing.directories().count());
             return Ok(Attributes {
                 subdirectories,
                 ..dir_attributes(directory.modified_ns, 0o555)
@@ -477,7 +483,7 @@ impl Tree {
             let to_line =
                 |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
             Summary {
-                files: u64::try_from(sorted.len()).unwrap_or(u64::MAX),
+                files: saturate(sorted.len()),
                 bytes: self.current_files(id).map(Leaf::size).fold(0, u64::saturating_add),
                 versions: sorted.into_iter().map(to_line).collect::<String>().into(),
             }
@@ -618,10 +624,7 @@ impl Tree {
         if is_for_pages {
             leaf.is_paged.store(true, Ordering::Relaxed);
         }
-        let len = content.len();
-        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(len);
-        let end = start.saturating_add(usize::try_from(size).unwrap_or(usize::MAX)).min(len);
-        Ok((Arc::clone(content), start..end))
+        Ok((Arc::clone(content), read_range(content.len(), offset, size)))
     }
 
     /// Returns the value of an extended attribute as text.

@@ -1,5 +1,7 @@
 //! Fixed-width base-36 encoding of large numbers, as used in Swarm tokens.
 
+use crate::number::saturate;
+
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
 /// Writes a big-endian number with exactly `width` digits. The number must fit.
@@ -39,10 +41,10 @@ fn divide(number: &mut [u8]) -> u8 {
     let mut remainder = 0_u16;
     for byte in number {
         let value = remainder.wrapping_shl(8) | u16::from(*byte);
-        *byte = u8::try_from(value.wrapping_div(36)).unwrap_or(u8::MAX);
+        *byte = saturate(value.wrapping_div(36));
         remainder = value.wrapping_rem(36);
     }
-    u8::try_from(remainder).unwrap_or_default()
+    saturate(remainder)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use ring::digest::{self, SHA256};
 use crate::certificate::{Certificate, CertificateError};
 use crate::identity::Claim;
 use crate::leaf::Role;
+use crate::number::saturate;
 use crate::pem::pem_to_der;
 use crate::profile::{SERIAL_BYTES, is_id};
 
@@ -231,7 +232,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 
 /// Appends a short field with a one-byte length prefix.
 fn push_short(bytes: &mut Vec<u8>, part: &[u8]) {
-    bytes.push(u8::try_from(part.len()).unwrap_or(u8::MAX));
+    bytes.push(saturate(part.len()));
     bytes.extend_from_slice(part);
 }
 

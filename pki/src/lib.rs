@@ -33,6 +33,7 @@ pub mod jwt;
 pub mod key;
 pub mod leaf;
 pub mod login;
+pub mod number;
 pub mod oidc;
 pub mod pem;
 mod profile;

@@ -1,6 +1,7 @@
 //! Schedules the renewal of node certificates.
 
 use crate::identity::Claim;
+use crate::number::saturate;
 
 /// Returns a renewal time between 50% and 80% of the way from issuance to expiry. The random `draw`
 /// picks the point, so that nodes that joined together do not all renew together. The backdated
@@ -12,7 +13,7 @@ pub fn renew_at(issued_secs: u64, not_after_secs: u64, draw: u32) -> u64 {
     // 2^35, so nothing overflows.
     let tenths = (5_u128 << 32).saturating_add(u128::from(draw).saturating_mul(3));
     let delay_secs = lifetime.saturating_mul(tenths).wrapping_shr(32).wrapping_div(10);
-    issued_secs.saturating_add(u64::try_from(delay_secs).unwrap_or(u64::MAX))
+    issued_secs.saturating_add(saturate(delay_secs))
 }
 
 /// Returns the renewal time for a node certificate. One that is not valid yet is due at once,

@@ -12,6 +12,7 @@ use ring::signature::{
     RsaPublicKeyComponents, UnparsedPublicKey,
 };
 
+use crate::number::saturate;
 use crate::pem;
 
 const MAGIC: &[u8] = b"SSHSIG";
@@ -155,8 +156,7 @@ fn parse_fields<const COUNT: usize>(mut bytes: &[u8]) -> Option<([&[u8]; COUNT],
 
 /// Encodes bytes as a length-prefixed SSH string.
 pub(crate) fn encode_string(bytes: &[u8]) -> impl Iterator<Item = u8> {
-    let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-    length.to_be_bytes().into_iter().chain(bytes.iter().copied())
+    saturate::<u32>(bytes.len()).to_be_bytes().into_iter().chain(bytes.iter().copied())
 }
 
 #[cfg(test)]

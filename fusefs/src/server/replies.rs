@@ -6,22 +6,16 @@ use fuser::{FileAttr, FileType, INodeNo, ReplyXattr};
 
 use super::BLOCK_BYTES;
 use crate::errno::errno;
+use crate::saturate;
 use crate::tree::{Attributes, FsError};
 
 /// Replies with an extended attribute. The kernel asks for the size first, and then for the value.
 pub(super) fn reply_xattr(reply: ReplyXattr, size: u32, value: Result<Vec<u8>, FsError>) {
     match value {
+        Ok(value) if size == 0 => reply.size(saturate(value.len())),
+        Ok(value) if value.len() <= saturate::<usize>(size) => reply.data(&value),
+        Ok(_) => reply.error(errno(FsError::BufferTooSmall)),
         Err(error) => reply.error(errno(error)),
-        Ok(value) => {
-            let len = u32::try_from(value.len()).unwrap_or(u32::MAX);
-            if size == 0 {
-                reply.size(len);
-            } else if len <= size {
-                reply.data(&value);
-            } else {
-                reply.error(errno(FsError::BufferTooSmall));
-            }
-        }
     }
 }
 
@@ -48,7 +42,7 @@ pub(super) fn attr(attributes: &Attributes) -> FileAttr {
         ctime: modified,
         crtime: modified,
         kind,
-        perm: u16::try_from(attributes.mode & 0o777).unwrap_or(0),
+        perm: saturate(attributes.mode & 0o777),
         nlink,
         uid: attributes.uid,
         gid: attributes.gid,

@@ -10,6 +10,7 @@ use super::request::{key_digest, key_id};
 use super::{CHAIN_BYTES_MAX, CHAIN_LENGTH_MAX, Serial, SubjectKey, Usage};
 use crate::authority::{AuthorityKey, SignatureScheme};
 use crate::certificate::{CERTIFICATE_BYTES_MAX, is_supported};
+use crate::number::saturate;
 use crate::pem;
 use crate::public::KeyDigest;
 
@@ -142,7 +143,7 @@ impl Chain {
     /// Fails unless the path length constraints allow `count` more CAs below this chain.
     pub(super) fn require_path_length(&self, count: usize) -> Result<(), ChainError> {
         self.require(|index, ca| {
-            let cas_below = u32::try_from(index.saturating_add(count)).unwrap_or(u32::MAX);
+            let cas_below = saturate::<u32>(index.saturating_add(count));
             let exceeded = ca.path_length.filter(|limit| *limit < cas_below);
             exceeded.map_or(Ok(()), |limit| Err(CaError::PathLength { limit }))
         })

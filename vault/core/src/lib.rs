@@ -31,7 +31,6 @@ pub mod labels;
 pub mod limits;
 pub mod name;
 pub mod node;
-pub mod number;
 pub mod placeholder;
 #[cfg(any(test, feature = "planted"))]
 pub mod planted;
@@ -46,3 +45,5 @@ pub mod token_bucket;
 pub mod webhook;
 pub mod words;
 pub mod workload;
+
+pub use coffer_pki::number;
