@@ -1,7 +1,7 @@
 //! Certificate parsing, with the checks that apply to all certificates and the extra ones for CAs.
 
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::ParsedExtension;
+use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Version;
 
@@ -63,7 +63,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Parses a node or root certificate from DER.
+    /// Parses a DER certificate with any supported type of key.
     pub(crate) fn read_any(der: &'a [u8]) -> Result<Self, CertificateError> {
         if der.len() > CERTIFICATE_BYTES_MAX {
             return Err(CertificateError::TooLarge { bytes: der.len() });
@@ -92,12 +92,8 @@ impl<'a> Certificate<'a> {
             return Err(CertificateError::Malformed);
         }
 
-        for extension in parsed.extensions() {
-            let content = extension.parsed_extension();
-            let can_ignore = !extension.critical && is_ignorable(content);
-            if !is_supported(content) && !can_ignore {
-                return Err(CertificateError::Extension);
-            }
+        if !parsed.extensions().iter().all(is_acceptable) {
+            return Err(CertificateError::Extension);
         }
 
         let to_secs = |secs: i64| u64::try_from(secs).map_err(|_| CertificateError::Dates);
@@ -115,11 +111,10 @@ impl<'a> Certificate<'a> {
         let root = Self::read_any(der)?;
         let usage = root.parsed.key_usage().map_err(|_| CertificateError::Malformed)?;
         let may_sign = usage.is_some_and(|usage| usage.value.key_cert_sign());
-        if may_sign && root.is_authority() == Some(true) {
-            Ok(root)
-        } else {
-            Err(CertificateError::NotCa)
+        if !may_sign || root.is_authority() != Some(true) {
+            return Err(CertificateError::NotCa);
         }
+        Ok(root)
     }
 
     /// Returns the CA flag from the basic constraints, or `None` if they are missing, duplicated or
@@ -133,6 +128,11 @@ impl<'a> Certificate<'a> {
     /// verify the signature.
     pub(crate) fn names_issuer(&self, issuer: &Self) -> bool {
         self.parsed.issuer().as_raw() == issuer.parsed.subject().as_raw()
+    }
+
+    /// Returns whether the subjects match byte for byte.
+    pub(crate) fn has_same_subject(&self, other: &Self) -> bool {
+        self.parsed.subject().as_raw() == other.parsed.subject().as_raw()
     }
 
     /// Returns whether the key of `issuer` signed this certificate.
@@ -170,8 +170,14 @@ pub(crate) fn is_supported(extension: &ParsedExtension<'_>) -> bool {
     )
 }
 
-/// Returns whether the extension can be ignored when it is not critical. Name constraints can never
-/// be ignored.
-fn is_ignorable(extension: &ParsedExtension<'_>) -> bool {
-    !matches!(extension, ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. })
+/// Returns whether the extension is supported, or can be ignored. A critical or malformed extension
+/// can never be ignored, nor can name constraints.
+fn is_acceptable(extension: &X509Extension<'_>) -> bool {
+    let content = extension.parsed_extension();
+    let is_binding = extension.critical
+        || matches!(
+            content,
+            ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. }
+        );
+    is_supported(content) || !is_binding
 }

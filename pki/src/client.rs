@@ -12,6 +12,7 @@ use x509_parser::prelude::FromDer;
 use crate::identity::Claim;
 use crate::profile::SERIAL_BYTES;
 use crate::public::KeyDigest;
+use crate::validity::Validity;
 
 /// The length, in characters, to which names are truncated. It matches the X.509 limit for a common
 /// name.
@@ -82,11 +83,10 @@ impl ClientCertificate {
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let key = digest::digest(&digest::SHA256, parsed.public_key().raw);
-        let not_after_secs = parsed.validity().not_after.timestamp();
         Some(Self {
             name: ClientName::new(&name_of(&parsed), parsed.raw_serial()),
             key: KeyDigest::from_bytes(key.as_ref().try_into().ok()?),
-            not_after_secs: u64::try_from(not_after_secs).unwrap_or(0),
+            not_after_secs: Validity::of(&parsed).not_after_secs,
             has_purpose: parsed.extended_key_usage().ok()?.is_some(),
             is_node: Claim::from_der(der).is_ok(),
         })

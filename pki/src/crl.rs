@@ -3,8 +3,6 @@
 //! The cluster does not use the CRL itself, because it checks certificates against node records.
 //! The CRL is for external systems that trust the cluster's root CA.
 
-use std::time::Duration;
-
 use rcgen::{
     CertificateRevocationListParams, Issuer, KeyIdMethod, RevocationReason, RevokedCertParams,
     SerialNumber,
@@ -13,7 +11,7 @@ use rcgen::{
 use crate::certificate::{Certificate, CertificateError};
 use crate::key::SigningKey;
 use crate::pem::{PemError, pem_to_der};
-use crate::profile::TIMESTAMP_SECS_MAX;
+use crate::profile::to_datetime;
 
 /// How long a CRL is valid. Clients must fetch a new one before it expires.
 pub const CRL_LIFETIME_SECS: u64 = 7 * 24 * 3_600;
@@ -58,7 +56,7 @@ pub fn issue_crl(
     root_key: &SigningKey<'_>,
 ) -> Result<String, CrlError> {
     let roots = pem_to_der(root_pem)?;
-    let root_der = roots.first().map_or(&[][..], Vec::as_slice);
+    let root_der = roots.first().ok_or(PemError::Empty)?.as_slice();
     let root = Certificate::read_authority(root_der).map_err(CrlError::Root)?;
     root.check_validity(plan.now_secs).map_err(|_| CrlError::RootDates)?;
     if root.key != root_key.authority_key() {
@@ -66,32 +64,22 @@ pub fn issue_crl(
     }
 
     let expiry_secs = plan.now_secs.saturating_add(CRL_LIFETIME_SECS).min(root.not_after_secs);
-    // This is a closure because rcgen's time type cannot be named in this crate.
-    #[expect(
-        clippy::arithmetic_side_effects,
-        reason = "the timestamp is clamped before the addition"
-    )]
-    let to_time = |secs: u64| {
-        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
-    };
-
     let revoked = plan.revoked.iter().map(|revoked| RevokedCertParams {
         serial_number: SerialNumber::from_slice(revoked.serial),
-        revocation_time: to_time(revoked.at_secs),
+        revocation_time: to_datetime(revoked.at_secs),
         reason_code: Some(RevocationReason::CessationOfOperation),
         invalidity_date: None,
     });
     let params = CertificateRevocationListParams {
-        this_update: to_time(plan.now_secs),
-        next_update: to_time(expiry_secs),
+        this_update: to_datetime(plan.now_secs),
+        next_update: to_datetime(expiry_secs),
         crl_number: SerialNumber::from(plan.number),
         issuing_distribution_point: None,
         revoked_certs: revoked.collect(),
         key_identifier_method: KeyIdMethod::PreSpecified(root.key.identifier()),
     };
 
-    let issuer = Issuer::from_ca_cert_der(&root_der.into(), root_key);
-    let issuer = issuer.map_err(CrlError::Make)?;
+    let issuer = Issuer::from_ca_cert_der(&root_der.into(), root_key).map_err(CrlError::Make)?;
     let list = params.signed_by(&issuer).map_err(CrlError::Make)?;
     list.pem().map_err(CrlError::Make)
 }

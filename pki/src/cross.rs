@@ -69,10 +69,9 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     if subject.key == issuer.key {
         return Err(CrossError::SameKey);
     }
-
     // If the two roots had the same subject, a verifier could not tell them apart when building a
     // certificate path.
-    if subject.parsed.subject().as_raw() == issuer.parsed.subject().as_raw() {
+    if subject.has_same_subject(&issuer) {
         return Err(CrossError::SameName);
     }
 
@@ -82,19 +81,17 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     let expiry_secs = subject.not_after_secs.min(issuer.not_after_secs);
     profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);
 
-    let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
-    let signer = signer.map_err(CrossError::Make)?;
+    let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key)
+        .map_err(CrossError::Make)?;
     let certificate = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;
 
     // Check that the names are unchanged. rcgen decodes and re-encodes them, which alters some
     // names.
     let cross = Certificate::read_authority(certificate.der()).map_err(|_| CrossError::Name)?;
-    let is_same_subject = cross.parsed.subject().as_raw() == subject.parsed.subject().as_raw();
-    if is_same_subject && cross.names_issuer(&issuer) {
-        Ok(certificate.pem())
-    } else {
-        Err(CrossError::Name)
+    if !cross.has_same_subject(&subject) || !cross.names_issuer(&issuer) {
+        return Err(CrossError::Name);
     }
+    Ok(certificate.pem())
 }
 
 /// Returns parameters that reproduce a root certificate, or `None` if its name cannot be encoded.
@@ -118,11 +115,9 @@ pub(crate) fn params_from_root(root: &Certificate<'_>) -> Option<CertificatePara
 }
 
 fn single_der(root_pem: &str) -> Result<Vec<u8>, CrossError> {
-    let mut roots = pem::pem_to_der(root_pem).map_err(CrossError::Pem)?;
-    match (roots.pop(), roots.len()) {
-        (Some(root), 0) => Ok(root),
-        (_, others) => Err(CrossError::Count { count: others.saturating_add(1) }),
-    }
+    let mut blocks = pem::pem_to_der(root_pem).map_err(CrossError::Pem)?;
+    let count = blocks.len();
+    if count == 1 { Ok(blocks.remove(0)) } else { Err(CrossError::Count { count }) }
 }
 
 #[cfg(test)]

@@ -103,6 +103,7 @@ pub fn build_cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>)
     let der = single_der(subject_pem).ok()?;
     let root = Certificate::read_authority(&der).ok()?;
 
+    // CFSSL has the common name directly in the subject, and all other attributes in `names`.
     let mut subject = serde_json::Map::new();
     let mut names = serde_json::Map::new();
     for attribute in root.parsed.subject().iter_attributes() {
@@ -114,11 +115,13 @@ pub fn build_cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>)
     }
     subject.insert("names".to_owned(), json!([names]));
 
+    // The request for a CA goes in the JSON, not in the CSR.
     let mut params = cross::params_from_root(&root)?;
     params.is_ca = IsCa::NoCa;
     params.key_usages.clear();
     let request = params.serialize_request(subject_key).ok()?.pem().ok()?;
 
+    // Basic constraints with CA:TRUE, as hex-encoded DER.
     let ca_extension = json!({ "id": "2.5.29.19", "critical": true, "value": "30030101ff" });
     let body = json!({
         "hosts": [],
@@ -152,7 +155,7 @@ pub fn parse_cross_response(
         return Err(CaResponseError::Key);
     }
     // The subject must match byte for byte, or verifiers cannot build the chain.
-    if cross.parsed.subject().as_raw() != subject.parsed.subject().as_raw() {
+    if !cross.has_same_subject(&subject) {
         return Err(CaResponseError::Subject);
     }
 
@@ -167,11 +170,9 @@ pub fn parse_cross_response(
 }
 
 fn single_der(pem: &str) -> Result<Vec<u8>, CaResponseError> {
-    let mut certificates = pem::pem_to_der(pem).map_err(CaResponseError::Pem)?;
-    match (certificates.pop(), certificates.len()) {
-        (Some(der), 0) => Ok(der),
-        (_, others) => Err(CaResponseError::Count { count: others.saturating_add(1) }),
-    }
+    let mut blocks = pem::pem_to_der(pem).map_err(CaResponseError::Pem)?;
+    let count = blocks.len();
+    if count == 1 { Ok(blocks.remove(0)) } else { Err(CaResponseError::Count { count }) }
 }
 
 /// Extracts the certificate from a response as one PEM block, after checking that it matches the
@@ -190,12 +191,11 @@ pub fn parse_response(
     if claim.key != public_key.digest() {
         return Err(CaResponseError::Key);
     }
-    if (claim.cluster.as_str(), claim.node.as_str()) != (requested.cluster, requested.node)
-        || claim.role != requested.role
-    {
+    let RequestedIdentity { cluster, node, role } = *requested;
+    if claim.cluster != cluster || claim.node != node || claim.role != role {
         return Err(CaResponseError::Subject);
     }
-    if !has_names(&der, &requested.role.names(requested.node)) {
+    if !has_names(&der, &role.names(node)) {
         return Err(CaResponseError::Names);
     }
 
@@ -203,6 +203,7 @@ pub fn parse_response(
     if !(LEFT_MIN_SECS..=LEFT_MAX_SECS).contains(&left_secs) {
         return Err(CaResponseError::Lifetime { left_secs });
     }
+    // A draw of 0 gives the earliest time at which the node could renew.
     if renewal::due_secs(&claim, 0, now_secs) <= now_secs {
         return Err(CaResponseError::Due);
     }

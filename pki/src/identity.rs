@@ -166,8 +166,9 @@ pub fn verify_chain_denying(
         return Err(IdentityError::RootCount { count: bundle.len() });
     }
 
-    // The reason that is given if no path is found.
-    let mut error = IdentityError::UnknownIssuer;
+    // The path builder's errors are discarded. If it fails, the root that the leaf names as its
+    // issuer gives a more useful reason.
+    let mut path_error = IdentityError::UnknownIssuer;
     let mut roots = Vec::new();
     for der in &bundle {
         let root = Certificate::read_authority(der).map_err(IdentityError::Root)?;
@@ -180,7 +181,7 @@ pub fn verify_chain_denying(
             roots.push(CertificateDer::from(der.as_slice()));
         }
         if leaf.names_issuer(&root) {
-            error = match validity {
+            path_error = match validity {
                 Ok(()) => IdentityError::Signature,
                 Err(ValidityError::Early { secs }) => IdentityError::RootNotYetValid { secs },
                 Err(ValidityError::Late { secs }) => IdentityError::RootExpired { secs },
@@ -188,23 +189,33 @@ pub fn verify_chain_denying(
         }
     }
 
-    let mut intermediates = Vec::new();
-    for der in others {
-        let Ok(link) = Certificate::read_authority(der) else { continue };
-        if link.check_validity(now_secs).is_ok() && !denied.contains(&link.key.digest()) {
-            intermediates.push(CertificateDer::from(*der));
-        }
-    }
-
-    // Call a certificate expired only if it was once trusted.
+    // Verify the path at a time when the leaf was valid, so that it is reported as expired only if
+    // it is otherwise trusted.
+    let intermediates = usable_intermediates(others, denied, now_secs);
     let valid_secs = now_secs.clamp(leaf.not_before_secs, leaf.not_after_secs);
-    verify_path(&leaf_der.into(), &intermediates, &roots, valid_secs).map_err(|_| error)?;
+    verify_path(&leaf_der.into(), &intermediates, &roots, valid_secs).map_err(|_| path_error)?;
 
     match leaf.check_validity(now_secs) {
         Ok(()) => Ok(claim),
         Err(ValidityError::Early { secs }) => Err(IdentityError::NotYetValid { secs }),
         Err(ValidityError::Late { secs }) => Err(IdentityError::Expired { secs }),
     }
+}
+
+/// Returns the CA certificates that are valid at `now_secs`, and whose keys are not denied.
+fn usable_intermediates<'a>(
+    certificates: &[&'a [u8]],
+    denied: &[KeyDigest],
+    now_secs: u64,
+) -> Vec<CertificateDer<'a>> {
+    let mut usable = Vec::new();
+    for der in certificates {
+        let Ok(ca) = Certificate::read_authority(der) else { continue };
+        if ca.check_validity(now_secs).is_ok() && !denied.contains(&ca.key.digest()) {
+            usable.push(CertificateDer::from(*der));
+        }
+    }
+    usable
 }
 
 fn verify_path(
@@ -250,14 +261,10 @@ fn require_key_usages(leaf: &Certificate<'_>) -> Result<(), IdentityError> {
     if !usage.digital_signature() || usage.key_cert_sign() || usage.crl_sign() {
         return Err(IdentityError::KeyUsage);
     }
-    let purposes = leaf.parsed.extended_key_usage().ok().flatten();
-    let has_both = |purposes: &x509_parser::extensions::ExtendedKeyUsage<'_>| {
-        purposes.server_auth && purposes.client_auth
-    };
-    if purposes.is_some_and(|purposes| has_both(purposes.value)) {
-        Ok(())
-    } else {
-        Err(IdentityError::Purpose)
+
+    match leaf.parsed.extended_key_usage() {
+        Ok(Some(purposes)) if purposes.value.server_auth && purposes.value.client_auth => Ok(()),
+        _ => Err(IdentityError::Purpose),
     }
 }
 

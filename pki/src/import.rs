@@ -113,11 +113,11 @@ pub fn import(
     random: &dyn SecureRandom,
 ) -> Result<Option<KeyDocument>, ImportError> {
     let der = single_der(request.certificate_pem)?;
-    let (rest, parsed) = X509Certificate::from_der(&der).map_err(|_| ImportError::Malformed)?;
-    if !rest.is_empty() {
+    let Ok(([], parsed)) = X509Certificate::from_der(&der) else {
         return Err(ImportError::Malformed);
-    }
+    };
 
+    // These checks precede `read_authority`, whose errors are too general to act on.
     require_form(&parsed)?;
     require_ca_extensions(&parsed)?;
     require_name(&parsed)?;
@@ -214,6 +214,7 @@ fn require_form(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     Err(ImportError::KeyKind { found: description })
 }
 
+/// Requires a CA that can sign certificates without any restriction.
 fn require_ca_extensions(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     let mut is_authority = false;
     let mut may_sign = false;
@@ -233,11 +234,8 @@ fn require_ca_extensions(root: &X509Certificate<'_>) -> Result<(), ImportError> 
         }
     }
 
-    match (is_authority, may_sign) {
-        (false, _) => Err(ImportError::NotCa),
-        (true, false) => Err(ImportError::NoSigning),
-        (true, true) => Ok(()),
-    }
+    is_authority.ok_or(ImportError::NotCa)?;
+    may_sign.ok_or(ImportError::NoSigning)
 }
 
 /// Requires a subject with unique, single-valued attributes. Any other subject would lose

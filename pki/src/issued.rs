@@ -29,11 +29,7 @@ impl Digest {
     }
 
     fn from_ring(digest: digest::Digest) -> Self {
-        let mut bytes = [0; DIGEST_BYTES];
-        for (to, from) in bytes.iter_mut().zip(digest.as_ref()) {
-            *to = *from;
-        }
-        Self(bytes)
+        Self(digest.as_ref().try_into().expect("a SHA-256 digest is 32 bytes"))
     }
 }
 
@@ -143,17 +139,10 @@ impl Record {
         Digest::from_ring(context.finish())
     }
 
+    /// Encodes everything but the chain digest, which is computed over these bytes.
     fn body(&self) -> Vec<u8> {
-        let CertificateSummary {
-            subject,
-            certificate,
-            key,
-            not_before_secs,
-            not_after_secs,
-            serial,
-        } = &self.summary;
-
-        let (kind, id) = match subject {
+        let summary = &self.summary;
+        let (kind, id) = match &summary.subject {
             Subject::Unread => (0, ""),
             Subject::Authority => (1, ""),
             Subject::Node { id, role: Role::Worker } => (2, id.as_str()),
@@ -166,11 +155,11 @@ impl Record {
         bytes.push(kind);
         push_short(&mut bytes, id.as_bytes());
 
-        bytes.extend_from_slice(&certificate.0);
-        bytes.extend_from_slice(&key.0);
-        bytes.extend_from_slice(&not_before_secs.to_le_bytes());
-        bytes.extend_from_slice(&not_after_secs.to_le_bytes());
-        push_short(&mut bytes, serial);
+        bytes.extend_from_slice(&summary.certificate.0);
+        bytes.extend_from_slice(&summary.key.0);
+        bytes.extend_from_slice(&summary.not_before_secs.to_le_bytes());
+        bytes.extend_from_slice(&summary.not_after_secs.to_le_bytes());
+        push_short(&mut bytes, &summary.serial);
         bytes
     }
 
@@ -182,52 +171,47 @@ impl Record {
     }
 
     /// Decodes a record, rejecting trailing data. Use `verify` to check its digest.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut rest = bytes;
-        if take(&mut rest)? != [VERSION] {
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let rest = &mut bytes;
+        if take(rest)? != [VERSION] {
             return None;
         }
 
-        let number = u64::from_le_bytes(take(&mut rest)?);
-        let at_secs = u64::from_le_bytes(take(&mut rest)?);
-
-        let [kind] = take(&mut rest)?;
-        let id = std::str::from_utf8(take_short(&mut rest)?).ok()?;
-        let node = |role| is_id(id).then(|| Subject::Node { id: id.to_owned(), role });
-        let subject = match kind {
-            0 if id.is_empty() => Subject::Unread,
-            1 if id.is_empty() => Subject::Authority,
-            2 => node(Role::Worker)?,
-            3 => node(Role::Manager)?,
-            _ => return None,
-        };
-
-        let certificate = Digest(take(&mut rest)?);
-        let key = Digest(take(&mut rest)?);
-        let not_before_secs = u64::from_le_bytes(take(&mut rest)?);
-        let not_after_secs = u64::from_le_bytes(take(&mut rest)?);
-        let serial = take_short(&mut rest)?;
-        let chain = Digest(rest.try_into().ok()?);
-
-        let is_serial = serial.len() <= SERIAL_BYTES && serial.first() != Some(&0);
-        let serial = is_serial.then(|| serial.to_vec())?;
-
+        let number = u64::from_le_bytes(take(rest)?);
+        let at_secs = u64::from_le_bytes(take(rest)?);
         let summary = CertificateSummary {
-            subject,
-            certificate,
-            key,
-            not_before_secs,
-            not_after_secs,
-            serial,
+            subject: take_subject(rest)?,
+            certificate: Digest(take(rest)?),
+            key: Digest(take(rest)?),
+            not_before_secs: u64::from_le_bytes(take(rest)?),
+            not_after_secs: u64::from_le_bytes(take(rest)?),
+            serial: take_short(rest)?.to_vec(),
         };
+        let chain = Digest(take(rest)?);
+
+        let is_valid_serial =
+            summary.serial.len() <= SERIAL_BYTES && !summary.serial.starts_with(&[0]);
+        if !is_valid_serial || !rest.is_empty() {
+            return None;
+        }
         Some(Self { number, at_secs, summary, chain })
     }
 }
 
+fn take_subject(bytes: &mut &[u8]) -> Option<Subject> {
+    let [kind] = take(bytes)?;
+    let id = str::from_utf8(take_short(bytes)?).ok()?;
+    match kind {
+        0 if id.is_empty() => Some(Subject::Unread),
+        1 if id.is_empty() => Some(Subject::Authority),
+        2 if is_id(id) => Some(Subject::Node { id: id.to_owned(), role: Role::Worker }),
+        3 if is_id(id) => Some(Subject::Node { id: id.to_owned(), role: Role::Manager }),
+        _ => None,
+    }
+}
+
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (part, rest) = bytes.split_first_chunk::<N>()?;
-    *bytes = rest;
-    Some(*part)
+    bytes.split_off(..N)?.try_into().ok()
 }
 
 /// Appends a short field with a one-byte length prefix.
@@ -238,9 +222,7 @@ fn push_short(bytes: &mut Vec<u8>, part: &[u8]) {
 
 fn take_short<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let [length] = take(bytes)?;
-    let (part, rest) = bytes.split_at_checked(usize::from(length))?;
-    *bytes = rest;
-    Some(part)
+    bytes.split_off(..usize::from(length))
 }
 
 /// Checks that the records are consecutive, correctly chained, and end at the cluster's `count` and
@@ -269,7 +251,7 @@ pub fn verify<'a>(
             }
         }
 
-        first = first.or(Some(number));
+        first.get_or_insert(number);
         last = number;
         chain = record.chain;
     }

@@ -77,6 +77,7 @@ pub fn issue_leaf(
     if plan.lifetime_secs < LIFETIME_MIN_SECS {
         return Err(LeafError::LifetimeTooShort { requested_secs: plan.lifetime_secs });
     }
+
     let root_der = only_root(root_pem)?;
     let root = Certificate::read_authority(&root_der).map_err(LeafError::Root)?;
     root.check_validity(plan.now_secs).map_err(|error| match error {
@@ -92,24 +93,24 @@ pub fn issue_leaf(
 
     let expiry_secs = plan.now_secs.saturating_add(plan.lifetime_secs).min(root.not_after_secs);
     let params = params(plan, public_key, expiry_secs).map_err(LeafError::Make)?;
-    let issuer = Issuer::from_ca_cert_der(&root_der.as_slice().into(), root_key);
-    let issuer = issuer.map_err(LeafError::Make)?;
+    let issuer =
+        Issuer::from_ca_cert_der(&root_der.as_slice().into(), root_key).map_err(LeafError::Make)?;
     let certificate = params.signed_by(public_key, &issuer).map_err(LeafError::Make)?;
+
     // Check that the issuer name still matches the root. rcgen decodes and re-encodes it, which
     // alters some names.
-    let leaf = Certificate::read(certificate.der()).ok().filter(|leaf| leaf.names_issuer(&root));
-    leaf.ok_or(LeafError::IssuerName)?;
+    let leaf = Certificate::read(certificate.der()).map_err(|_| LeafError::IssuerName)?;
+    leaf.names_issuer(&root).ok_or(LeafError::IssuerName)?;
     Ok(certificate.pem())
 }
 
 fn only_root(root_pem: &str) -> Result<Vec<u8>, LeafError> {
-    let mut roots = pem::pem_to_der(root_pem).map_err(LeafError::RootPem)?;
-    match (roots.pop(), roots.len()) {
-        (Some(root), 0) => Ok(root),
-        (_, others) => Err(LeafError::RootCount { count: others.saturating_add(1) }),
-    }
+    let mut blocks = pem::pem_to_der(root_pem).map_err(LeafError::RootPem)?;
+    let count = blocks.len();
+    if count == 1 { Ok(blocks.remove(0)) } else { Err(LeafError::RootCount { count }) }
 }
 
+/// Describes a node certificate that is valid for both ends of a TLS connection.
 pub(crate) fn params(
     plan: &LeafPlan<'_>,
     public_key: &PublicKey,

@@ -76,32 +76,24 @@ pub enum ResponseError {
 impl Endpoints {
     /// Parses a discovery document, which must name the configured issuer.
     pub fn parse(document: &[u8], issuer: &str) -> Result<Self, DiscoveryError> {
-        let url = |field| {
-            let text = parse_discovery_url(document, issuer, field)?;
-            HttpsUrl::parse(&text).or(Err(DiscoveryError::Endpoint(field)))
-        };
         let fields = json::parse_object(document).ok_or(DiscoveryError::Malformed)?;
-        let optional = |field| fields.get(field).and_then(Value::as_str).map(|_| url(field));
-        let methods = fields.get("token_endpoint_auth_methods_supported").and_then(Value::as_array);
-        let supports = |name| methods.is_some_and(|methods| methods.iter().any(|m| m == name));
-
-        // The header is the default, but some providers forget to decode it, and so reject a secret
-        // with punctuation.
-        let secret_methods: &[_] =
-            match (supports("client_secret_basic"), supports("client_secret_post")) {
-                (_, false) => &[SecretMethod::Header],
-                (true, true) => &[SecretMethod::Header, SecretMethod::Body],
-                (false, true) => &[SecretMethod::Body],
-            };
+        let required_url = |field| {
+            let text = parse_discovery_url(document, issuer, field)?;
+            HttpsUrl::parse(&text).map_err(|_| DiscoveryError::Endpoint(field))
+        };
+        let optional_url = |field| match fields.get(field) {
+            Some(Value::String(_)) => required_url(field).map(Some),
+            _ => Ok(None),
+        };
 
         let sends_issuer = fields.get("authorization_response_iss_parameter_supported");
         Ok(Self {
-            authorization: url("authorization_endpoint")?,
-            token: url("token_endpoint")?,
-            user_info: optional("userinfo_endpoint").transpose()?,
-            device: optional("device_authorization_endpoint").transpose()?,
+            authorization: required_url("authorization_endpoint")?,
+            token: required_url("token_endpoint")?,
+            user_info: optional_url("userinfo_endpoint")?,
+            device: optional_url("device_authorization_endpoint")?,
             sends_issuer: sends_issuer.is_some_and(|flag| flag == true),
-            secret_methods,
+            secret_methods: secret_methods(&fields),
         })
     }
 }
@@ -119,28 +111,21 @@ impl DeviceCodes {
     /// Parses a response of the device authorization endpoint.
     pub fn parse(status: u16, body: &[u8]) -> Result<Self, ResponseError> {
         let mut fields = parse_response(status, body)?;
-        let mut code = |name, bytes_max| {
-            let code = take_text(&mut fields, name)?;
-            let is_printable = code.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
-            let is_valid = (1..=bytes_max).contains(&code.len()) && is_printable;
-            is_valid.then_some(code).ok_or(ResponseError::Missing(name))
-        };
-        let device_code = code("device_code", DEVICE_CODE_BYTES_MAX)?;
-        let user_code = code("user_code", USER_CODE_BYTES_MAX)?;
+        let device_code = take_code(&mut fields, "device_code", DEVICE_CODE_BYTES_MAX)?;
+        let user_code = take_code(&mut fields, "user_code", USER_CODE_BYTES_MAX)?;
 
         // Google uses the second name.
         let url = ["verification_uri", "verification_url"]
             .into_iter()
-            .find_map(|name| HttpsUrl::parse(fields.get(name)?.as_str()?).ok());
+            .find_map(|name| HttpsUrl::parse(fields.get(name)?.as_str()?).ok())
+            .ok_or(ResponseError::Missing("verification_uri"))?;
 
-        let secs = |name, default| fields.get(name).and_then(Value::as_u64).unwrap_or(default);
-        Ok(Self {
-            device_code,
-            user_code,
-            url: url.ok_or(ResponseError::Missing("verification_uri"))?,
-            interval_secs: secs("interval", 5).clamp(1, 60),
-            lifetime_secs: secs("expires_in", 600).clamp(60, 900),
-        })
+        // The provider must not be able to make us poll without pause, or for long.
+        let interval_secs =
+            fields.get("interval").and_then(Value::as_u64).unwrap_or(5).clamp(1, 60);
+        let lifetime_secs =
+            fields.get("expires_in").and_then(Value::as_u64).unwrap_or(600).clamp(60, 900);
+        Ok(Self { device_code, user_code, url, interval_secs, lifetime_secs })
     }
 }
 
@@ -168,6 +153,32 @@ pub(crate) fn parse_response(
         (_, 200) => Ok(fields),
         _ => Err(ResponseError::Status(status)),
     }
+}
+
+/// Returns the ways to send the client secret that a discovery document allows. The header is the
+/// default, but some providers forget to decode it, and so reject a secret with punctuation.
+fn secret_methods(fields: &Map<String, Value>) -> &'static [SecretMethod] {
+    let methods = fields.get("token_endpoint_auth_methods_supported").and_then(Value::as_array);
+    let supports = |name| methods.into_iter().flatten().any(|method| method == name);
+    if !supports("client_secret_post") {
+        &[SecretMethod::Header]
+    } else if supports("client_secret_basic") {
+        &[SecretMethod::Header, SecretMethod::Body]
+    } else {
+        &[SecretMethod::Body]
+    }
+}
+
+/// Removes a field that must hold 1 to `bytes_max` printable ASCII characters.
+fn take_code(
+    fields: &mut Map<String, Value>,
+    name: &'static str,
+    bytes_max: usize,
+) -> Result<String, ResponseError> {
+    let code = take_text(fields, name)?;
+    let is_printable = code.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
+    let is_valid = (1..=bytes_max).contains(&code.len()) && is_printable;
+    if is_valid { Ok(code) } else { Err(ResponseError::Missing(name)) }
 }
 
 fn take_text(fields: &mut Map<String, Value>, name: &'static str) -> Result<String, ResponseError> {

@@ -40,6 +40,7 @@ pub(crate) fn decode_blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemEr
     let end = format!("-----END {kind}-----");
 
     let mut bodies = Vec::new();
+    // The base64 digits so far, while between a BEGIN and an END line.
     let mut current_block = None::<String>;
     for (line, text) in (1..).zip(pem.lines()) {
         current_block = match current_block {
@@ -55,11 +56,10 @@ pub(crate) fn decode_blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemEr
         };
     }
 
-    match (current_block, bodies.is_empty()) {
-        (Some(_), _) => Err(PemError::MissingEnd),
-        (None, true) => Err(PemError::Empty),
-        (None, false) => Ok(bodies),
+    if current_block.is_some() {
+        return Err(PemError::MissingEnd);
     }
+    if bodies.is_empty() { Err(PemError::Empty) } else { Ok(bodies) }
 }
 
 /// Decodes the blocks with the label `kind`, and ignores everything around them, such as the

@@ -1,7 +1,9 @@
 //! The node certificate profile, shared by issuance and verification.
 
-use rcgen::{CertificateParams, SerialNumber};
 use std::time::Duration;
+
+use rcgen::{CertificateParams, SerialNumber};
+use time::OffsetDateTime;
 
 use crate::validity::CLOCK_EARLIEST_SECS;
 
@@ -10,7 +12,7 @@ pub const SERIAL_BYTES: usize = 20;
 /// How far certificates are backdated, to allow for slow clocks on other nodes.
 pub(crate) const BACKDATE_SECS: u64 = 3_600;
 /// The end of the year 9999, which is the latest time that a certificate can express.
-pub(crate) const TIMESTAMP_SECS_MAX: u64 = 253_402_300_799;
+const TIMESTAMP_SECS_MAX: u64 = 253_402_300_799;
 /// The maximum length of a cluster or node ID, which must fit in one DNS label.
 const ID_BYTES_MAX: usize = 63;
 /// The server name that a node expects when it requests a certificate from a manager.
@@ -76,14 +78,13 @@ pub(crate) fn set_serial_and_validity(
         // Force the random serial number to be positive and full length.
         *first = (*first & 0x3f) | 0x40;
     }
-    #[expect(
-        clippy::arithmetic_side_effects,
-        reason = "the timestamp is clamped before the addition"
-    )]
-    let to_datetime = |secs: u64| {
-        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
-    };
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     params.not_before = to_datetime(not_before_secs);
     params.not_after = to_datetime(not_after_secs);
+}
+
+/// Converts Unix seconds to a date, clamped to the latest that a certificate can express.
+#[expect(clippy::arithmetic_side_effects, reason = "the timestamp is clamped before the addition")]
+pub(crate) fn to_datetime(secs: u64) -> OffsetDateTime {
+    OffsetDateTime::UNIX_EPOCH + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
 }

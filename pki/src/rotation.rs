@@ -256,6 +256,7 @@ impl Rotation {
         if id != self.id {
             return Err(AbortError::Other);
         }
+
         let since_secs = now_secs.max(self.since_secs);
         match (self.mode, self.phase) {
             (RotationMode::Reversed, _) | (_, Phase::Withdrawing) => {
@@ -266,11 +267,11 @@ impl Rotation {
             (RotationMode::Careful, Phase::Trusting) => {
                 Ok(Some(Self { id: new_id, phase: Phase::Withdrawing, since_secs, ..*self }))
             }
+            // The new root has already signed certificates, so rotate back to the old one.
             (RotationMode::Careful, Phase::Reissuing) => {
-                let from = self.to;
-                let to = self.from;
-                let mode = RotationMode::Reversed;
-                Ok(Some(Self { id: new_id, from, to, mode, phase: self.phase, since_secs }))
+                let reversed =
+                    Self { from: self.to, to: self.from, mode: RotationMode::Reversed, ..*self };
+                Ok(Some(Self { id: new_id, since_secs, ..reversed }))
             }
             (RotationMode::Careful, Phase::Retiring) => Err(AbortError::TooLate),
         }
@@ -311,6 +312,8 @@ impl Rotation {
         }
     }
 
+    /// Decides the next step. Of the `counted` nodes, `trusting` have the current trust bundle and
+    /// `certified` have a certificate from the current signer.
     fn next_action<N: Clone + Ord>(
         &self,
         counted: &[(&N, &NodeProgress)],

@@ -75,9 +75,10 @@ fn verify_blob(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerpr
 }
 
 /// Checks a signature. The algorithm named in the signature must match the key's type. For RSA
-/// keys, it also selects the hash function.
+/// keys, it also selects the hash function. Returns `None` if either is malformed or unsupported.
 fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     let ([kind], key) = parse_fields(key)?;
+    // Only a hardware key's signature is followed by more bytes: its flags and counter.
     let ([algorithm, signature], token) = parse_fields(signature)?;
     if kind != b"ssh-rsa" && algorithm != kind {
         return None;

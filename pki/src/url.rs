@@ -51,8 +51,10 @@ impl HttpsUrl {
         };
 
         let (host, port) = split_host_port(authority).ok_or(UrlError::Port)?;
-        let is_host_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte);
-        if host.is_empty() || !host.bytes().all(is_host_char) {
+        // Colons are for IPv6 addresses.
+        let is_host =
+            host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte));
+        if host.is_empty() || !is_host {
             return Err(UrlError::Host);
         }
 

@@ -37,11 +37,24 @@ impl Validity {
         let digits: Vec<u8> = lines.take(count).flatten().copied().take(DIGITS_MAX).collect();
         let der = pem::decode(std::str::from_utf8(&digits).ok()?)?;
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+        Some(Self::of(&certificate))
+    }
+
+    /// Returns a certificate's validity. A time before 1970 becomes 0.
+    pub(crate) fn of(certificate: &X509Certificate<'_>) -> Self {
         let validity = certificate.validity();
-        Some(Self {
+        Self {
             not_before_secs: u64::try_from(validity.not_before.timestamp()).unwrap_or(0),
             not_after_secs: u64::try_from(validity.not_after.timestamp()).unwrap_or(0),
-        })
+        }
+    }
+
+    /// Returns the period in which both are valid.
+    pub(crate) fn intersection(self, other: Self) -> Self {
+        Self {
+            not_before_secs: self.not_before_secs.max(other.not_before_secs),
+            not_after_secs: self.not_after_secs.min(other.not_after_secs),
+        }
     }
 }
 

@@ -87,7 +87,9 @@ impl Identifier {
 }
 
 impl<'a> Operation<'a> {
+    /// Parses the verified payload of a request that was sent to `url`.
     pub fn parse(url: &'a str, payload: &[u8]) -> Result<Self, Problem> {
+        // An empty payload is a "POST-as-GET" request (RFC 8555, section 6.3).
         let is_read = payload.is_empty();
         let body = parse_object("the payload", if is_read { b"{}" } else { payload })?;
         let body = Object(&body);

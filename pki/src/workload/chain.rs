@@ -13,6 +13,7 @@ use crate::certificate::{CERTIFICATE_BYTES_MAX, is_supported};
 use crate::number::saturate;
 use crate::pem;
 use crate::public::KeyDigest;
+use crate::validity::Validity;
 
 /// The reason that a CA's chain cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,7 +87,7 @@ impl Summary {
 
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let parsed = parse(der, CHAIN_BYTES_MAX).ok()?;
-        let (not_before_secs, not_after_secs) = validity(&parsed);
+        let Validity { not_before_secs, not_after_secs } = Validity::of(&parsed);
         Some(Self {
             serial: Serial::from_bytes(parsed.raw_serial()),
             subject: parsed.subject().to_string().replace(char::is_control, "?"),
@@ -125,19 +126,15 @@ impl Chain {
         self.0.first().expect("a chain is never empty")
     }
 
-    /// Returns the first and last second of the whole chain's validity, which must include now.
-    pub(super) fn validity_at(&self, now_secs: u64) -> Result<(u64, u64), ChainError> {
-        let mut not_before = 0;
-        let mut not_after = u64::MAX;
+    /// Returns the period in which the whole chain is valid, which must include now.
+    pub(super) fn validity_at(&self, now_secs: u64) -> Result<Validity, ChainError> {
         self.require(|_, ca| {
-            (not_before, not_after) = (not_before.max(ca.validity.0), not_after.min(ca.validity.1));
-            match (not_before.saturating_sub(now_secs), now_secs.saturating_sub(not_after)) {
-                (0, 0) => Ok(()),
-                (secs, 0) => Err(CaError::NotYetValid { secs }),
-                (_, secs) => Err(CaError::Expired { secs }),
-            }
+            let secs_early = ca.validity.not_before_secs.saturating_sub(now_secs);
+            let secs_late = now_secs.saturating_sub(ca.validity.not_after_secs);
+            (secs_late == 0).ok_or(CaError::Expired { secs: secs_late })?;
+            (secs_early == 0).ok_or(CaError::NotYetValid { secs: secs_early })
         })?;
-        Ok((not_before, not_after))
+        Ok(self.0.iter().map(|ca| ca.validity).fold(self.first().validity, Validity::intersection))
     }
 
     /// Fails unless the path length constraints allow `count` more CAs below this chain.
@@ -171,7 +168,7 @@ pub(super) struct Ca {
     pub(super) subject: Der,
     pub(super) key: SubjectKey,
     pub(super) verifier: AuthorityKey,
-    pub(super) validity: (u64, u64),
+    validity: Validity,
     pub(super) path_length: Option<u32>,
     pub(super) signs_crls: bool,
     pub(super) constraints: Constraints,
@@ -188,11 +185,13 @@ impl Ca {
         parsed.extensions_map().map_err(|_| CaError::Malformed)?;
 
         let constraints = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
-        let constraints =
-            constraints.filter(|constraints| constraints.value.ca).ok_or(CaError::NotCa)?;
-        let usage = parsed.key_usage().map_err(|_| CaError::Malformed)?.map(|usage| usage.value);
-        if usage.is_some_and(|usage| !usage.key_cert_sign()) || parsed.subject().iter().count() == 0
-        {
+        let constraints = constraints.ok_or(CaError::NotCa)?.value;
+        constraints.ca.ok_or(CaError::NotCa)?;
+
+        // Without the extension, the key may be used for anything.
+        let key_usage = parsed.key_usage().map_err(|_| CaError::Malformed)?;
+        let signs_certificates = key_usage.as_ref().is_none_or(|usage| usage.value.key_cert_sign());
+        if !signs_certificates || parsed.subject().iter().next().is_none() {
             return Err(CaError::NotCa);
         }
 
@@ -207,9 +206,9 @@ impl Ca {
             subject: parsed.subject().as_raw().to_vec(),
             key: SubjectKey { der: parsed.public_key().raw.to_vec(), id: subject_key_id(&parsed) },
             verifier: AuthorityKey::from_spki(parsed.public_key()).map_err(|_| CaError::Key)?,
-            validity: validity(&parsed),
-            path_length: constraints.value.path_len_constraint,
-            signs_crls: usage.is_none_or(|usage| usage.crl_sign()),
+            validity: Validity::of(&parsed),
+            path_length: constraints.path_len_constraint,
+            signs_crls: key_usage.is_none_or(|usage| usage.value.crl_sign()),
             constraints: Constraints::default(),
             restrictions: Vec::new(),
             usage: Some(Usage::Both),
@@ -218,6 +217,7 @@ impl Ca {
         Ok(ca)
     }
 
+    /// Applies an extension that limits what this CA may issue, and rejects an unsupported one.
     fn restrict(&mut self, extension: &X509Extension<'_>) -> Result<(), CaError> {
         let copy_as = |id| encode::extension(id, extension.critical, extension.value);
         let parsed = extension.parsed_extension();
@@ -260,11 +260,6 @@ fn parse(der: &[u8], bytes_max: usize) -> Result<X509Certificate<'_>, CaError> {
         Some(Ok(([], parsed))) => Ok(parsed),
         _ => Err(CaError::Malformed),
     }
-}
-
-fn validity(parsed: &X509Certificate<'_>) -> (u64, u64) {
-    let times = [parsed.validity().not_before, parsed.validity().not_after];
-    times.map(|time| u64::try_from(time.timestamp()).unwrap_or(0)).into()
 }
 
 /// Returns the identifier from the certificate, or computes one if it has none.

@@ -74,21 +74,20 @@ impl Subtree {
     /// Returns `None` for a type of name that Coffer never issues.
     fn parse(base: &GeneralName<'_>) -> Option<Result<Self, CaError>> {
         Some(match base {
-            GeneralName::DNSName(domain) => {
-                let base = domain.strip_prefix('.').unwrap_or(domain);
-                let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_label_byte);
-                let is_valid = domain.is_empty() || base.split('.').all(is_label);
-                is_valid.then(|| Self::Dns(domain.to_ascii_lowercase())).ok_or(CaError::Constraint)
+            GeneralName::DNSName(domain) if is_domain_constraint(domain) => {
+                Ok(Self::Dns(domain.to_ascii_lowercase()))
             }
-            GeneralName::IPAddress(bytes) => {
+            // The bytes are an address, followed by a mask of the same length.
+            GeneralName::IPAddress(bytes) if bytes.len().is_multiple_of(2) => {
                 let (network, mask) = bytes.split_at(bytes.len() / 2);
-                let network = parse_address(network).filter(|_| network.len() == mask.len());
-                let subtree = network.map(|network| Self::Ip { network, mask: mask.to_vec() });
-                subtree.ok_or(CaError::Constraint)
+                let network = parse_address(network).ok_or(CaError::Constraint);
+                network.map(|network| Self::Ip { network, mask: mask.to_vec() })
             }
             GeneralName::URI(_) => Ok(Self::Uri),
             GeneralName::DirectoryName(_) => Err(CaError::DirectoryConstraint),
-            GeneralName::Invalid(..) => Err(CaError::Constraint),
+            GeneralName::DNSName(_) | GeneralName::IPAddress(_) | GeneralName::Invalid(..) => {
+                Err(CaError::Constraint)
+            }
             GeneralName::OtherName(..)
             | GeneralName::RFC822Name(_)
             | GeneralName::X400Address(_)
@@ -135,4 +134,10 @@ impl fmt::Display for Subtree {
             Self::Uri => f.write_str("URIs"),
         }
     }
+}
+
+/// Returns whether `domain` is a DNS name with an optional leading dot, or is empty for all names.
+fn is_domain_constraint(domain: &str) -> bool {
+    let mut labels = domain.strip_prefix('.').unwrap_or(domain).split('.');
+    domain.is_empty() || labels.all(|label| !label.is_empty() && label.bytes().all(is_label_byte))
 }

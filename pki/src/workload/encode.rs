@@ -3,14 +3,12 @@
 //! rcgen cannot be used here. It re-encodes an issuer's name and drops repeated attributes, so
 //! nothing that it issued under `DC=corp, DC=example` would verify.
 
-use std::time::Duration;
-
 use yasna::models::{GeneralizedTime, ObjectIdentifier, UTCTime};
 use yasna::{Tag, construct_der};
 
 use super::name::octets;
 use super::{Name, Reason, Serial, Usage};
-use crate::profile::TIMESTAMP_SECS_MAX;
+use crate::profile::to_datetime;
 
 /// One encoded value.
 pub(super) type Der = Vec<u8>;
@@ -58,8 +56,7 @@ pub(super) fn serial(serial: Serial) -> Der {
 }
 
 pub(super) fn time(secs: u64) -> Der {
-    #[expect(clippy::arithmetic_side_effects, reason = "the timestamp is clamped first")]
-    let time = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX));
+    let time = to_datetime(secs);
     match UTCTime::from_datetime_opt(time) {
         Some(before_2050) => yasna::encode_der(&before_2050),
         None => yasna::encode_der(&GeneralizedTime::from_datetime(time)),

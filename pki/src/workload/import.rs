@@ -48,13 +48,17 @@ pub fn import(
     random: &dyn SecureRandom,
 ) -> Result<ImportedChain, ImportError> {
     let chain = Chain::parse(chain_pem)?;
-    chain.require(|index, ca| verify_link(ca, chain.cas().split_at(index.saturating_add(1)).1))?;
+    chain.require(|index, ca| {
+        let (_, issuers) = chain.cas().split_at(index.saturating_add(1));
+        verify_link(ca, issuers)
+    })?;
     let Some((root, intermediates @ [_, ..])) = chain.cas().split_last() else {
         return Err(ImportError::OnlyRoot);
     };
 
+    // The signing CA issues only leaves, so it needs no room for further CAs.
     chain.require_path_length(0)?;
-    let (_, not_after_secs) = chain.validity_at(now_secs)?;
+    let not_after_secs = chain.validity_at(now_secs)?.not_after_secs;
     if !chain.first().signs_crls {
         return Err(ChainError::Certificate { position: 1, defect: CaError::NoCrlSigning }.into());
     }

@@ -13,6 +13,7 @@ use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::prelude::FromDer as _;
+use x509_parser::x509::X509Version;
 use zeroize::Zeroizing;
 
 use super::encode::{self, Der};
@@ -113,26 +114,28 @@ impl Csr {
         let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
             return Err(CsrError::Malformed);
         };
-
         let content = &request.certification_request_info;
         let signature = &request.signature_value.data;
-        let spki = &content.subject_pki;
-        let (key, algorithm, is_signed) = if let Some(point) = spki.raw.strip_prefix(ED25519_PUBLIC)
-        {
-            let is_signed = ed25519::is_signed(point, content.raw, signature);
-            (SubjectKey::ed25519(point), ED25519.to_vec(), is_signed)
-        } else {
-            let key = AuthorityKey::from_spki(spki).map_err(|_| CsrError::Key)?;
-            let scheme = SignatureScheme::from_identifier(&request.signature_algorithm)
-                .ok_or(CsrError::Algorithm)?;
-            let is_signed = key.has_signed(scheme, content.raw, signature);
-            (SubjectKey::from_authority_key(&key), scheme.der(), is_signed)
+
+        // Encoding the request again must give the same bytes, which also checks the algorithm.
+        let require_canonical = |algorithm: &[u8]| {
+            let is_canonical = encode::signed(content.raw, algorithm, signature) == der;
+            (content.version == X509Version::V1 && is_canonical).ok_or(CsrError::Malformed)
         };
 
-        if content.version.0 != 0 || encode::signed(content.raw, &algorithm, signature) != der {
-            return Err(CsrError::Malformed);
-        }
-        if is_signed { Ok(Self { key, names: names(&request) }) } else { Err(CsrError::Signature) }
+        let key = if let Some(point) = content.subject_pki.raw.strip_prefix(ED25519_PUBLIC) {
+            require_canonical(ED25519)?;
+            ed25519::is_signed(point, content.raw, signature).ok_or(CsrError::Signature)?;
+            SubjectKey::ed25519(point)
+        } else {
+            let key = AuthorityKey::from_spki(&content.subject_pki).map_err(|_| CsrError::Key)?;
+            let scheme = SignatureScheme::from_identifier(&request.signature_algorithm)
+                .ok_or(CsrError::Algorithm)?;
+            require_canonical(&scheme.der())?;
+            key.has_signed(scheme, content.raw, signature).ok_or(CsrError::Signature)?;
+            SubjectKey::from_authority_key(&key)
+        };
+        Ok(Self { key, names: names(&request) })
     }
 }
 

@@ -14,6 +14,7 @@ use crate::crl::CRL_LIFETIME_SECS;
 use crate::key::{KeyDocument, KeyError, SigningKey};
 use crate::pem;
 use crate::profile::{BACKDATE_SECS, root_start_secs};
+use crate::validity::Validity;
 
 const SIGNING_CA_LIFETIME_SECS: u64 = 365 * 24 * 3_600;
 const ROOT_LIFETIME_SECS: u64 = 10 * SIGNING_CA_LIFETIME_SECS;
@@ -117,10 +118,10 @@ pub fn create_root(plan: &CaPlan<'_>, random: &dyn SecureRandom) -> Result<NewCa
     let key = KeyDocument::generate(random)?;
     let signing_key = SigningKey::parse(key.expose(), random)?;
     let (subject, public_key) = ca_identity(plan.cluster, "root", &signing_key);
-    let (_, not_after) = period(plan.now_secs, ROOT_LIFETIME_SECS);
+    let validity = period(plan.now_secs, ROOT_LIFETIME_SECS);
     let draft = Draft {
         serial: plan.serial,
-        validity: (root_start_secs(plan.now_secs), not_after),
+        validity: Validity { not_before_secs: root_start_secs(plan.now_secs), ..validity },
         subject: &subject,
         key: &public_key,
         extensions: encode::ca_extensions(None),
@@ -195,11 +196,10 @@ impl<'r> Signer<'r> {
         self.chain.require_path_length(2)?;
         let root_chain = Chain::parse(root_pem)?;
         let root = root_chain.first();
-        let (root_start, root_expiry) = root_chain.validity_at(plan.now_secs)?;
-        let (not_before, not_after) = self.chain.validity_at(plan.now_secs)?;
+        let root_validity = root_chain.validity_at(plan.now_secs)?;
         self.sign(Draft {
             serial: plan.serial,
-            validity: (not_before.max(root_start), not_after.min(root_expiry)),
+            validity: self.chain.validity_at(plan.now_secs)?.intersection(root_validity),
             subject: &root.subject,
             key: &root.key,
             extensions: [encode::ca_extensions(root.path_length), root.restrictions.clone()]
@@ -215,10 +215,11 @@ impl<'r> Signer<'r> {
         revoked: &[Revocation],
     ) -> Result<Crl, SignError> {
         let ca = self.chain.first();
+        let validity = period(now_secs, CRL_LIFETIME_SECS);
+
         // The list is backdated for slow clocks, but not to before a revocation that it contains.
-        let (this_update, next_update) = period(now_secs, CRL_LIFETIME_SECS);
-        let this_update =
-            revoked.iter().map(|entry| entry.at_secs).fold(this_update, u64::max).min(now_secs);
+        let last_revoked_secs = revoked.iter().map(|entry| entry.at_secs).max().unwrap_or(0);
+        let this_update = last_revoked_secs.clamp(validity.not_before_secs, now_secs);
 
         let entries = revoked
             .iter()
@@ -229,7 +230,8 @@ impl<'r> Signer<'r> {
             self.key.scheme().der(),
             ca.subject.clone(),
             encode::time(this_update),
-            encode::time(next_update),
+            encode::time(validity.not_after_secs),
+            // RFC 5280 requires an empty list to be left out.
             if revoked.is_empty() { Der::new() } else { encode::sequence(entries) },
             encode::tagged(0, &encode::sequence(extensions)),
         ]);
@@ -245,21 +247,28 @@ impl<'r> Signer<'r> {
                 if self.chain.allows(Usage::Server) { Usage::Server } else { Usage::Client };
             return Some(SignError::Usage { allowed });
         }
+
         // Verifiers treat the common name as a host name if there is no other DNS name.
         let has_dns = plan.names.iter().any(|name| matches!(name, Name::Dns(_)));
-        let host = plan.common_name.filter(|_| !has_dns).and_then(|name| Name::parse(name).ok());
-        self.chain.cas().iter().find_map(|ca| {
+        let host = match plan.common_name {
+            Some(common_name) if !has_dns => Name::parse(common_name).ok(),
+            _ => None,
+        };
+
+        for ca in self.chain.cas() {
             if ca.key.der == key.der {
                 return Some(SignError::CaKey);
             }
             if plan.uri.is_some() && ca.constraints.restricts_uris() {
                 return Some(SignError::UriConstraint);
             }
-            plan.names.iter().chain(&host).find_map(|name| {
-                let rule = ca.constraints.violation(name)?;
-                Some(SignError::Constraint { name: name.clone(), rule })
-            })
-        })
+            let mut names = plan.names.iter().chain(&host);
+            let violation = names.find_map(|name| Some((name, ca.constraints.violation(name)?)));
+            if let Some((name, rule)) = violation {
+                return Some(SignError::Constraint { name: name.clone(), rule });
+            }
+        }
+        None
     }
 
     pub(super) fn issue_leaf_unchecked(
@@ -268,22 +277,21 @@ impl<'r> Signer<'r> {
         key: &SubjectKey,
     ) -> Result<Leaf, SignError> {
         let validity = self.period(plan.now_secs, plan.ttl_secs)?;
+        let not_after_secs = validity.not_after_secs;
         let common_name = plan.common_name.map(|name| (encode::COMMON_NAME, name));
         let subject = &encode::distinguished_name(common_name.as_slice());
         let mut extensions = encode::leaf_extensions(plan.usage);
         extensions.push(encode::alternative_names(plan.names, plan.uri, common_name.is_none()));
         Ok(Leaf {
             pem: self.sign(Draft { serial: plan.serial, validity, subject, key, extensions })?,
-            not_after_secs: validity.1,
-            is_shortened: validity.1 < period(plan.now_secs, plan.ttl_secs).1,
+            not_after_secs,
+            is_shortened: not_after_secs < period(plan.now_secs, plan.ttl_secs).not_after_secs,
         })
     }
 
     /// Returns a validity period that lies within the chain's.
-    fn period(&self, now_secs: u64, ttl_secs: u64) -> Result<(u64, u64), SignError> {
-        let requested = period(now_secs, ttl_secs);
-        let limits = self.chain.validity_at(now_secs)?;
-        Ok((requested.0.max(limits.0), requested.1.min(limits.1)))
+    fn period(&self, now_secs: u64, ttl_secs: u64) -> Result<Validity, SignError> {
+        Ok(self.chain.validity_at(now_secs)?.intersection(period(now_secs, ttl_secs)))
     }
 
     fn sign(&self, draft: Draft<'_>) -> Result<String, SignError> {
@@ -295,7 +303,7 @@ impl<'r> Signer<'r> {
 /// A certificate that has no issuer yet.
 struct Draft<'a> {
     serial: Serial,
-    validity: (u64, u64),
+    validity: Validity,
     subject: &'a [u8],
     key: &'a SubjectKey,
     extensions: Vec<Der>,
@@ -310,12 +318,13 @@ impl Draft<'_> {
     ) -> Result<String, SignError> {
         self.extensions.push(encode::subject_key_id(&self.key.id));
         self.extensions.push(encode::authority_key_id(key_id));
+        let Validity { not_before_secs, not_after_secs } = self.validity;
         let content = encode::sequence([
             encode::tagged(0, &encode::integer(2)).as_slice(), // version 3
             &encode::serial(self.serial),
             &key.scheme().der(),
             issuer,
-            &encode::sequence([encode::time(self.validity.0), encode::time(self.validity.1)]),
+            &encode::sequence([encode::time(not_before_secs), encode::time(not_after_secs)]),
             self.subject,
             &self.key.der,
             &encode::tagged(3, &encode::sequence(self.extensions)),
@@ -338,9 +347,12 @@ fn plan_error(plan: &LeafPlan<'_>) -> Option<SignError> {
     }
 }
 
-/// Returns the first and last second of a backdated validity period. Both are inclusive.
-fn period(now_secs: u64, ttl_secs: u64) -> (u64, u64) {
-    (now_secs.saturating_sub(BACKDATE_SECS), now_secs.saturating_add(ttl_secs.saturating_sub(1)))
+/// Returns a backdated validity period whose last second is `ttl_secs - 1` from now.
+fn period(now_secs: u64, ttl_secs: u64) -> Validity {
+    Validity {
+        not_before_secs: now_secs.saturating_sub(BACKDATE_SECS),
+        not_after_secs: now_secs.saturating_add(ttl_secs.saturating_sub(1)),
+    }
 }
 
 /// Returns a CA's subject and public key. Verifiers look up issuers and revocation lists by name,
