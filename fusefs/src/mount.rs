@@ -19,6 +19,8 @@ use rustix::path::Arg;
 use rustix::process::{getegid, geteuid};
 use rustix::thread::LinkNameSpaceType;
 
+use crate::ExclusiveOwner;
+
 /// The device that connects a FUSE server to the kernel.
 pub(crate) const DEVICE: &str = "/dev/fuse";
 
@@ -44,15 +46,16 @@ pub(crate) fn clone_device(original: &OwnedFd) -> io::Result<OwnedFd> {
 /// that user and group have access, which excludes even root.
 pub(crate) fn create_superblock(
     device: &OwnedFd,
-    owner: Option<(u32, u32)>,
+    owner: Option<ExclusiveOwner>,
 ) -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
 
-    let (uid, gid) = owner.unwrap_or_else(|| (geteuid().as_raw(), getegid().as_raw()));
+    let uid = owner.map_or_else(|| geteuid().as_raw(), |owner| owner.uid);
+    let gid = owner.map_or_else(|| getegid().as_raw(), |owner| owner.gid);
     for (key, value) in [
         ("source", "fusefs"),
         ("fd", &device.as_raw_fd().to_string()),
-        ("rootmode", "40000"),
+        ("rootmode", "40000"), // `S_IFDIR`, in octal
         ("user_id", &uid.to_string()),
         ("group_id", &gid.to_string()),
     ] {

@@ -213,6 +213,8 @@ impl RamFiles {
         }
     }
 
+    /// Writes the directory of revision `number`. A file that is unchanged since `previous` becomes
+    /// a hard link, or a new copy if linking fails.
     fn write(&self, number: u64, files: &[File], previous: &[File]) -> io::Result<()> {
         let name = revision_directory(number);
         rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
@@ -249,21 +251,16 @@ impl RamFiles {
         let mut linked = BTreeSet::new();
         for file in files {
             let name = file.name.directories().next().unwrap_or(file.name.as_str());
-            if !linked.insert(name) || stale.remove(name) {
+            let has_link = !linked.insert(name) || stale.remove(name);
+            if has_link {
                 continue;
             }
 
             rustix::fs::symlinkat(format!("{SET_DIRECTORY}/{name}"), &self.root, name)?;
-            let owner = Uid::from_raw(file.uid);
-            let group = Gid::from_raw(file.gid);
+            let owner = Some(Uid::from_raw(file.uid));
+            let group = Some(Gid::from_raw(file.gid));
             let flags = AtFlags::SYMLINK_NOFOLLOW;
-            ignore_chown_denied(rustix::fs::chownat(
-                &self.root,
-                name,
-                Some(owner),
-                Some(group),
-                flags,
-            ))?;
+            ignore_chown_denied(rustix::fs::chownat(&self.root, name, owner, group, flags))?;
         }
 
         for name in stale {
@@ -391,20 +388,14 @@ fn create_superblock(kind: &str, flags: &[&str], size: Option<u64>) -> Result<Ow
     Ok(context)
 }
 
+/// Creates a file with its contents, owner, mode and modification time.
 fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
     // Keep the file private until its final owner and mode are set.
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let private = Mode::RUSR | Mode::WUSR;
-    let fd = rustix::fs::openat(directory, file.name.as_str(), flags, private)?;
-
-    let mut rest = file.content.expose();
-    while !rest.is_empty() {
-        let written = rustix::io::retry_on_intr(|| rustix::io::write(&fd, rest))?;
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        rest = rest.get(written..).unwrap_or_default();
-    }
+    let mut fd =
+        std::fs::File::from(rustix::fs::openat(directory, file.name.as_str(), flags, private)?);
+    io::Write::write_all(&mut fd, file.content.expose())?;
 
     let owner = Uid::from_raw(file.uid);
     let group = Gid::from_raw(file.gid);

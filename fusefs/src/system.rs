@@ -131,8 +131,8 @@ impl FileSystem {
     pub fn start(options: Options) -> Result<Self, StartError> {
         let device = mount::open_device().map_err(StartError::Device)?;
         let device_copy = device.try_clone().map_err(StartError::Device)?;
-        let owner = options.owner.map(|ExclusiveOwner { uid, gid, .. }| (uid, gid));
-        let context = mount::create_superblock(&device, owner).map_err(StartError::Mount)?;
+        let context =
+            mount::create_superblock(&device, options.owner).map_err(StartError::Mount)?;
         let parts = ServerParts::new(Tree::new(NodeIds::new(options.key)), &options);
         // `FUSE_INIT` is already queued on the device, so this does not block.
         let session = perform_handshake(parts.server(), device, options.threads)?;
@@ -151,22 +151,8 @@ impl FileSystem {
         saved: SavedFileSystem,
         published: Vec<PublishedSubtree>,
     ) -> Result<Self, StartError> {
-        let mut tree = Tree::new(NodeIds::new(options.key));
-        for PublishedSubtree { id, files, previous_files, namespace } in published {
-            if let Some(previous_files) = previous_files {
-                tree.publish(id, previous_files)?;
-                tree.hold_open(id);
-                // Discard the returned `Change`, because the kernel's cache is invalidated later.
-                tree.replace(id, files)?;
-            } else {
-                tree.publish(id, files)?;
-            }
-            // This cannot fail, because the subtree was just published.
-            tree.admit(id, namespace).ok();
-            tree.hold_open(id);
-        }
+        let parts = ServerParts::new(restore_tree(options.key, published)?, &options);
 
-        let parts = ServerParts::new(tree, &options);
         // The kernel sends `FUSE_INIT` only once per connection, but `fuser` requires a handshake,
         // so perform it on a fake device.
         let (fake_device, kernel) =
@@ -190,6 +176,7 @@ impl FileSystem {
         Ok(resumed)
     }
 
+    /// Starts the threads for a session that has completed its handshake.
     fn serve(
         session: Session<Server>,
         parts: ServerParts,
@@ -201,6 +188,7 @@ impl FileSystem {
         let kernel = Arc::new(
             KernelNotifier::new(session.notifier(), device_copy).map_err(StartError::Thread)?,
         );
+        // The attempt shows whether this kernel can invalidate all cached names at once.
         handshake.forgets_names.store(kernel.invalidate_names().is_ok(), Ordering::Relaxed);
 
         let session = session.spawn().map_err(StartError::Thread)?;
@@ -208,8 +196,10 @@ impl FileSystem {
         start_notifier(Arc::clone(&kernel), Arc::clone(&invalidations), Arc::clone(&abort_handle))
             .map_err(StartError::Thread)?;
 
-        let shared =
-            single_subtree.is_none().then(|| prepare_shared_root(&root, namespace)).transpose()?;
+        let shared = match single_subtree {
+            Some(_) => None,
+            None => Some(prepare_shared_root(&root, namespace)?),
+        };
         let capabilities = handshake.capabilities.load(Ordering::Relaxed);
         Ok(Self {
             gate,
@@ -376,6 +366,25 @@ impl ServerParts {
         let handshake = Arc::clone(&self.handshake);
         Server::new(gate, handshake, Arc::clone(&self.watches), self.single_subtree)
     }
+}
+
+/// Rebuilds the tree of the previous process. Any of its files may still be open.
+fn restore_tree(key: [u8; 16], published: Vec<PublishedSubtree>) -> Result<Tree, PublishError> {
+    let mut tree = Tree::new(NodeIds::new(key));
+    for PublishedSubtree { id, files, previous_files, namespace } in published {
+        if let Some(previous_files) = previous_files {
+            tree.publish(id, previous_files)?;
+            tree.hold_open(id);
+            // Discard the returned `Change`, because the kernel's cache is invalidated later.
+            tree.replace(id, files)?;
+        } else {
+            tree.publish(id, files)?;
+        }
+        // This cannot fail, because the subtree was just published.
+        tree.admit(id, namespace).ok();
+        tree.hold_open(id);
+    }
+    Ok(tree)
 }
 
 fn perform_handshake(

@@ -415,38 +415,35 @@ impl Tree {
 
     /// Returns a node's attributes for `stat`.
     pub(crate) fn attributes(&self, ino: Ino) -> Result<Attributes, FsError> {
-        let dir_attributes = |modified_ns, mode| Attributes {
+        let empty_directory = Attributes {
             ino,
             is_directory: true,
             subdirectories: 0,
             size: 0,
-            mode,
+            mode: 0o555,
             uid: 0,
             gid: 0,
-            modified_ns,
+            modified_ns: 0,
         };
 
         if ino == ROOT {
-            return Ok(dir_attributes(0, 0o555));
+            return Ok(empty_directory);
         }
-        if let Some(directory) = self.directories.get(&ino) {
-            let subdirectories = saturate(directory.listing.directories().count());
-            return Ok(Attributes {
-                subdirectories,
-                ..dir_attributes(directory.modified_ns, 0o555)
-            });
+        if let Some(Directory { listing, modified_ns, .. }) = self.directories.get(&ino) {
+            let subdirectories = saturate(listing.directories().count());
+            return Ok(Attributes { subdirectories, modified_ns: *modified_ns, ..empty_directory });
         }
         if self.events.contains_key(&ino) {
             // As with files in `/proc`, the size is unknown until the file is read.
-            return Ok(Attributes { is_directory: false, ..dir_attributes(0, 0o444) });
+            return Ok(Attributes { is_directory: false, mode: 0o444, ..empty_directory });
+        }
+        if let Some(leaf) = self.leaves.get(&ino) {
+            return leaf.attributes(ino).ok_or(FsError::Stale);
         }
 
-        match self.leaves.get(&ino) {
-            Some(leaf) => leaf.attributes(ino).ok_or(FsError::Stale),
-            None => match self.superseded.attributes.get(&ino) {
-                Some((id, attributes)) if self.has(*id) => Ok(*attributes),
-                Some(_) | None => Err(FsError::Stale),
-            },
+        match self.superseded.attributes.get(&ino) {
+            Some((id, attributes)) if self.has(*id) => Ok(*attributes),
+            Some(_) | None => Err(FsError::Stale),
         }
     }
 
@@ -500,12 +497,9 @@ impl Tree {
         let mut directories: Vec<Ino> = roots.into_iter().collect();
         let mut next = 0;
         while let Some(ino) = directories.get(next).copied() {
-            directories.extend(
-                self.directories
-                    .get(&ino)
-                    .iter()
-                    .flat_map(|directory| directory.listing.directories()),
-            );
+            if let Some(directory) = self.directories.get(&ino) {
+                directories.extend(directory.listing.directories());
+            }
             next += 1;
         }
         directories

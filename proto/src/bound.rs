@@ -137,32 +137,32 @@ impl MemoryBudget {
         Ok(())
     }
 
+    /// Charges for everything that decoding the fields in `rest` would allocate.
     fn charge_message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), BudgetError> {
         // A bit set of the maps that already have an entry, indexed by field position. In a map
         // beyond the set, every entry is charged like a first one.
         let mut started_maps = 0_u64;
         while !rest.is_empty() {
+            // A key holds the field number above a three-bit wire type.
             let key = read_varint(&mut rest)?;
             let number = u32::try_from(key >> 3).map_err(|_| BudgetError::Malformed)?;
             let index = shape.fields.iter().position(|(candidate, _)| *candidate == number);
-            let kind = index.map(|index| (index, shape.fields[index].1));
+            let kind = index.map(|index| shape.fields[index].1);
 
             match key & 7 {
-                VARINT => {
-                    read_varint(&mut rest)?;
-                }
+                VARINT => _ = read_varint(&mut rest)?,
                 FIXED_64 => drop(take_bytes(&mut rest, 8)?),
                 FIXED_32 => drop(take_bytes(&mut rest, 4)?),
                 LENGTH_DELIMITED => {
                     let length = read_varint(&mut rest)?;
                     let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
                     let bytes = take_bytes(&mut rest, length)?;
-                    if let Some((index, kind)) = kind {
-                        let bit = if index < 64 { 1 << index } else { 0 };
-                        let is_first = started_maps & bit == 0;
-                        started_maps |= bit;
-                        self.charge_field(kind, is_first, bytes)?;
-                    }
+
+                    let Some((index, kind)) = index.zip(kind) else { continue };
+                    let bit = if index < 64 { 1 << index } else { 0 };
+                    let is_first = started_maps & bit == 0;
+                    started_maps |= bit;
+                    self.charge_field(kind, is_first, bytes)?;
                     continue;
                 }
                 // prost skips the fields of a group. This estimate counts them as fields of the
@@ -171,13 +171,15 @@ impl MemoryBudget {
                 _ => return Err(BudgetError::Malformed),
             }
 
-            if let Some((_, Kind::Numbers)) = kind {
+            // A scalar allocates only as an element of an unpacked list.
+            if let Some(Kind::Numbers) = kind {
                 self.charge(LIST_CAPACITY * size_of::<u64>())?;
             }
         }
         Ok(())
     }
 
+    /// Charges for a length-delimited field. `is_first` says that it has not occurred before.
     fn charge_field(
         &mut self,
         kind: Kind,
@@ -201,10 +203,10 @@ impl MemoryBudget {
                 self.charge_text(bytes)
             }
             Kind::Numbers => {
+                // Packed varints grow to eight bytes each. Fixed-width numbers keep their size.
                 let varints = bytes.iter().filter(|byte| **byte < 0x80).count();
-                self.charge(
-                    LIST_CAPACITY * size_of::<u64>().saturating_mul(varints).max(bytes.len()),
-                )
+                let decoded_bytes = size_of::<u64>().saturating_mul(varints).max(bytes.len());
+                self.charge(LIST_CAPACITY * decoded_bytes)
             }
         }
     }

@@ -85,6 +85,7 @@ impl Gate {
             result
         };
 
+        // A thread holds at most one pin, which a failed lookup also ends.
         let previous_pin = match result {
             Ok(entry) if entry.attributes.is_directory => None,
             Ok(entry) => self.retries.lock().set_pinned_node(caller.tid, entry.attributes.ino, now),
@@ -119,6 +120,8 @@ impl Gate {
         result
     }
 
+    /// Authorizes and records an open. `is_pinned` says that a retry's lookup has already counted
+    /// it, in which case the caller releases the node on failure.
     fn open_pinned(&self, caller: Caller, ino: Ino, is_pinned: bool) -> Result<(), FsError> {
         let target = self.tree().open_target(ino, is_pinned)?;
         let outcome = outcome(target.scope.as_ref(), caller);

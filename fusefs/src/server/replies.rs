@@ -29,6 +29,7 @@ fn time(ns: i64) -> SystemTime {
 pub(super) fn attr(attributes: &Attributes) -> FileAttr {
     let modified = time(attributes.modified_ns);
     let (kind, nlink) = if attributes.is_directory {
+        // A directory is linked from its parent, its own `.`, and each subdirectory's `..`.
         (FileType::Directory, attributes.subdirectories.saturating_add(2))
     } else {
         (FileType::RegularFile, 1)
@@ -36,6 +37,7 @@ pub(super) fn attr(attributes: &Attributes) -> FileAttr {
     FileAttr {
         ino: INodeNo(attributes.ino.0),
         size: attributes.size,
+        // `st_blocks` counts 512-byte units, whatever the block size is.
         blocks: attributes.size.div_ceil(512),
         atime: modified,
         mtime: modified,

@@ -42,6 +42,7 @@ impl Tree {
         }
         let files = index_by_name(files)?;
 
+        // Insert each node before claiming the next ID, so that the IDs cannot collide.
         let top = self.claim_directory(Domain::TopDirectory, id, 0);
         let empty = Directory { subtree: id, listing: Arc::default(), modified_ns: 0 };
         self.directories.insert(top, empty);
@@ -124,6 +125,7 @@ impl Tree {
             .copied()
             .collect();
 
+        // Open directories share their listings, so replace each one instead of changing it.
         for directory in self.directories.values_mut().filter(|directory| directory.subtree == id) {
             if directory.listing.files().any(|ino| revoked.contains(&ino)) {
                 directory.listing =
@@ -202,13 +204,8 @@ impl Tree {
         let mut changed = Vec::new();
         let all_files = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
         self.fill(top, id, LeafLocation::Top, all_files(), &mut changed);
-        self.fill(
-            set.directory,
-            id,
-            LeafLocation::Set { digest: set.digest },
-            all_files(),
-            &mut changed,
-        );
+        let location = LeafLocation::Set { digest: set.digest };
+        self.fill(set.directory, id, location, all_files(), &mut changed);
         changed
     }
 
@@ -239,8 +236,10 @@ impl Tree {
                 EntryContents::Directory(files) => {
                     let existing = old_listing.get(name).filter(|entry| entry.is_directory);
                     let parts = [&directory.0.to_le_bytes(), name.as_bytes()];
-                    let claim_new = || self.claim(Domain::Subdirectory, &parts, |_| false);
-                    let ino = existing.map_or_else(claim_new, |entry| entry.ino);
+                    let ino = match existing {
+                        Some(entry) => entry.ino,
+                        None => self.claim(Domain::Subdirectory, &parts, |_| false),
+                    };
                     self.fill(ino, id, location, files, changed);
                     (ino, true)
                 }
@@ -268,6 +267,8 @@ impl Tree {
         removed
     }
 
+    /// Makes a file current and returns its node. An existing node keeps its opens, and is added to
+    /// `changed` if its owner or mode differs.
     fn insert_leaf(
         &mut self,
         id: SubtreeId,
@@ -318,6 +319,7 @@ impl Tree {
         let Some(subtree) = self.subtrees.get(&id) else { return };
         let is_granted = |leaf: &Leaf| objects.contains(leaf.identity.object.as_str());
 
+        // Old revisions stop listing the secrets that the subtree has lost.
         let older = subtree.older.iter().map(|revision| revision.directory);
         let previous = subtree.previous.map(|revision| revision.directory);
         for ino in self.directories_below(older.clone().chain(previous)) {
@@ -328,6 +330,7 @@ impl Tree {
             directory.listing = Arc::new(remaining);
         }
 
+        // A file that only an older revision lists is unlisted, but can still be opened there.
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
         let listed: BTreeSet<Ino> = self.files_below(sets.chain([subtree.top])).collect();
         let unlisted: Vec<Ino> = subtree.leaves.difference(&listed).copied().collect();
