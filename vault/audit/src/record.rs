@@ -90,6 +90,7 @@ impl Record {
         // log.
         attribution.detail = replace_controls(attribution.detail);
 
+        // The caller's own note takes precedence.
         let note = std::mem::take(&mut attribution.note);
         if actor.note.as_str().is_empty() {
             actor.note = note;
@@ -140,33 +141,42 @@ impl Record {
         matches!(Call::from_number(self.actor.call), Some(Call::ConsulKvPut | Call::ConsulKvDelete))
     }
 
-    /// Returns the log that this record belongs in. Secret reads, logins and changes to Consul's
-    /// keys also go through Raft, but are too frequent to store with the changes.
+    /// Returns the log that a new record belongs in. Do not rely on it for a decoded record, which
+    /// does not say whether it is a logout.
     pub fn log(&self) -> Log {
         if self.outcome != 0 {
             return Log::Calls;
         }
+        if self.has_no_caller() {
+            return Log::Changes;
+        }
 
-        let call = Call::from_number(self.actor.call);
+        let went_through_raft = self.index != 0;
+        if went_through_raft {
+            return if self.is_frequent() { Log::Reads } else { Log::Changes };
+        }
+
         let returns_keys = matches!(
-            call,
+            Call::from_number(self.actor.call),
             Some(Call::BackupSave | Call::ClusterJoinTokens | Call::ClusterUnlockKey)
         );
-        let is_read = || {
-            matches!(call, Some(Call::SecretsRead | Call::KvGet | Call::AccessLogout))
-                || call.map(Call::rule) == Some(CallRule::Login)
-                || matches!(call, Some(Call::SessionsCreate | Call::SessionsRenew))
-                // Revoking an access token is a change, unlike revoking a session.
-                || call == Some(Call::SessionsRevoke) && self.attribution.detail == "logout"
-        };
+        // Outside the Raft log, only the counts of repeated reads have versions.
+        if returns_keys || !self.versions.is_empty() { Log::Reads } else { Log::Calls }
+    }
 
-        match self.index {
-            _ if self.has_no_caller() => Log::Changes,
-            // Outside the Raft log, only the counts of repeated reads have versions.
-            0 if returns_keys || !self.versions.is_empty() => Log::Reads,
-            0 => Log::Calls,
-            _ if is_read() || self.changes_consul_keys() => Log::Reads,
-            _ => Log::Changes,
+    /// Returns whether a call that goes through Raft is too frequent to store with the changes.
+    fn is_frequent(&self) -> bool {
+        match Call::from_number(self.actor.call) {
+            Some(
+                Call::SecretsRead
+                | Call::KvGet
+                | Call::SessionsCreate
+                | Call::SessionsRenew
+                | Call::AccessLogout,
+            ) => true,
+            // Revoking an access token is a change, unlike revoking a session.
+            Some(Call::SessionsRevoke) => self.attribution.is_logout,
+            call => call.map(Call::rule) == Some(CallRule::Login) || self.changes_consul_keys(),
         }
     }
 
@@ -198,6 +208,7 @@ impl Record {
             self.touched.extend(self.removed.iter().map(|object| object.id));
         }
 
+        // Limit both the number of objects in a record and the size of their names.
         let longest_name = self.removed.iter().map(|object| object.name.len()).fold(1, usize::max);
         let chunk_size = (NAMES_BYTES_MAX / longest_name).clamp(1, OBJECTS_MAX);
         if self.outcome != 0 || self.touched.len() <= chunk_size {
@@ -275,9 +286,8 @@ impl Record {
 
         put_count(&mut bytes, self.removed.len());
         for RemovedObject { kind, id, name } in &self.removed {
-            bytes.extend(
-                (0..).zip(KINDS).find(|(_, candidate)| candidate == kind).map(|(index, _)| index),
-            );
+            // `truncate` has removed the objects of other kinds.
+            bytes.extend(KINDS.iter().position(|candidate| candidate == kind).map(saturate::<u8>));
             bytes.extend_from_slice(id.as_bytes());
             put_text(&mut bytes, name);
         }
@@ -303,8 +313,10 @@ impl Record {
     /// Decodes a record. Returns `None` if it has a different format version.
     pub fn decode(number: u64, mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
-        take(rest).filter(|version| *version == [VERSION])?;
-        take::<32>(rest)?;
+        if take(rest)? != [VERSION] {
+            return None;
+        }
+        let _previous_digest: [u8; 32] = take(rest)?;
 
         let timestamp = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
         let mut record = Self { number, ..Self::new(timestamp, Actor::CLUSTER, None) };
@@ -313,6 +325,7 @@ impl Record {
         record.actor.call = u16::from_le_bytes(take(rest)?);
         record.outcome = u32::from_le_bytes(take(rest)?);
         record.index = u64::from_le_bytes(take(rest)?);
+        // The request ID takes up its space even if it is absent.
         let has_request = take_flag(rest)?;
         record.request = has_request.then_some(take(rest)?);
 
@@ -458,7 +471,8 @@ mod tests {
             Actor { client: Some(Arc::new(ClientName::new("laptop", &[0x4a, 0x3f]))), ..actor };
         let [identity, login, binding, detail] =
             ["alice", "session 1", "shop admin shop-*", "logout"].map(str::to_owned);
-        let attribution = Attribution { identity, login, binding, detail, note: Note::NONE };
+        let attribution =
+            Attribution { identity, login, binding, detail, ..Attribution::default() };
         let newest = Record {
             actor: Actor {
                 address: "2001:db8::1".parse().ok(),
@@ -479,6 +493,17 @@ mod tests {
             assert_eq!(Record::previous(&bytes), Some(&[5; 32]));
             assert_eq!(Record::decode(7, &bytes), Some(record));
             assert!((0..bytes.len()).all(|length| Record::decode(7, &bytes[..length]).is_none()));
+        }
+    }
+
+    #[test]
+    fn revoking_a_session_is_logged_with_the_reads() {
+        let actor = Actor { call: 549, ..Actor::CLUSTER };
+        assert_eq!(Call::from_number(actor.call), Some(Call::SessionsRevoke));
+        for (is_logout, log) in [(true, Log::Reads), (false, Log::Changes)] {
+            let attribution = Attribution { is_logout, ..Attribution::default() };
+            let record = Record::new(Timestamp::default(), actor.clone(), Some(attribution));
+            assert_eq!(Record { index: 1, ..record }.log(), log);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The writer thread, which loads the logs at startup, writes queued records and drops expired
 //! ones.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
@@ -60,24 +61,31 @@ impl WriterThread {
         settings: Settings,
         guard: WriterGuard,
     ) -> Result<Self, LogError> {
-        let mut exported = [0; 3];
+        // Only changes are paced, so only they are counted.
         let mut pacer = Pacer::new(&settings);
-        let mut track_index = |record: &Record| {
-            pacer.add(record, false);
-            let matching =
-                Log::ALL.into_iter().zip(&mut exported).filter(|(log, _)| *log == record.log());
-            matching.for_each(|(_, index)| *index = record.index.max(*index));
+        let mut count = |log, record: &Record| {
+            if log == Log::Changes {
+                pacer.add(record, false);
+            }
         };
-        let mut open_log = |log| audit_dir.open(log, &mut track_index);
+
+        // Find the last Raft index in each log, so that replayed entries are not recorded again.
+        let last_indexes = <[Cell<u64>; 3]>::default();
+        let mut open_log = |log: Log| {
+            audit_dir.open(log, &mut |record| {
+                count(log, record);
+                log.select(&last_indexes).update(|last| last.max(record.index));
+            })
+        };
         let writers = [open_log(Log::Changes)?, open_log(Log::Reads)?, open_log(Log::Calls)?];
 
-        let mut count = |record: &Record| pacer.add(record, false);
         let mut rescues = BTreeMap::new();
         let rescued = <[OnceLock<_>; 3]>::default();
         for log in Log::ALL {
             if audit_dir.has_rescued(log)? {
+                let max_bytes = size_limit(log, &settings);
                 let rescue =
-                    RescueLog::open(&audit_dir, log, size_limit(log, &settings), &mut count)?;
+                    RescueLog::open(&audit_dir, log, max_bytes, &mut |record| count(log, record))?;
                 log.select(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
                 rescues.insert(log, rescue);
             }
@@ -96,7 +104,7 @@ impl WriterThread {
         });
         let sinks = sinks.map_err(io_error("starting the sinks of"))?;
 
-        guard.waiting.begin(exported);
+        guard.waiting.begin(last_indexes.map(Cell::into_inner));
         let pacer = Arc::new(Mutex::new(pacer));
         guard.opened.set(Some(Files { chains, rescued, sinks, pacer: Arc::clone(&pacer) }));
         Ok(Self { writers, rescues, audit_dir, settings, running: guard, pacer })
@@ -140,6 +148,8 @@ impl WriterThread {
         self.drop_records(log, surplus, || format!("more than {} MiB", bytes >> 20));
     }
 
+    /// Copies each caller's share of the `surplus` records to the rescue log, which is created on
+    /// first use, and expires the records that it already has.
     fn rescue(
         &mut self,
         log: Log,
@@ -150,12 +160,8 @@ impl WriterThread {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(_) if surplus.is_empty() => return Ok(()),
             Entry::Vacant(entry) => {
-                let opened = RescueLog::open(
-                    &self.audit_dir,
-                    log,
-                    size_limit(log, &self.settings),
-                    &mut |_| {},
-                );
+                let max_bytes = size_limit(log, &self.settings);
+                let opened = RescueLog::open(&self.audit_dir, log, max_bytes, &mut |_| {});
                 entry.insert(opened.map_err(io::Error::other)?)
             }
         };

@@ -20,6 +20,8 @@ pub struct Attribution {
     /// A note that is added when the command is applied. If the caller supplied a note, that one is
     /// recorded instead.
     pub note: Note,
+    /// Whether the change ends a session. It selects the record's log, and is not stored.
+    pub is_logout: bool,
 }
 
 impl Attribution {
@@ -64,7 +66,7 @@ impl Attribution {
             login: permissions.session().map_or_else(String::new, ToString::to_string),
             binding: binding.map_or_else(String::new, Binding::text),
             detail,
-            note: Note::NONE,
+            ..Self::default()
         })
     }
 }

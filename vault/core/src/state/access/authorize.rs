@@ -270,7 +270,8 @@ impl State {
             return Attribution::of(permissions, binding, detail)
                 .map(|attribution| Attribution { note, ..attribution });
         }
-        Attribution::of(permissions, binding, detail)
+        let is_logout = matches!(action, Action::Access(PolicyChange::Logout(_)));
+        Some(Attribution { is_logout, ..Attribution::of(permissions, binding, detail)? })
     }
 
     /// Rejects an action that requires root unless the caller is root or an admin over `*`. Such an
