@@ -35,6 +35,32 @@ struct CallerRecords {
     counted: BTreeMap<(u16, u32), Record>,
 }
 
+impl CallerRecords {
+    /// Adds a record to the count for `kind`, which is a call and an outcome.
+    fn count(&mut self, kind: (u16, u32), record: Record) {
+        let index = record.index;
+        let address = record.actor.address;
+        let balancer = record.actor.balancer;
+        let counted = self.counted.entry(kind).or_insert_with(|| {
+            let mut counted = Record { touched: Vec::new(), request: None, times: 0, ..record };
+            counted.actor.note = Note::NONE;
+            counted.actor.pid = 0;
+            (counted.actor.call, counted.outcome) = kind;
+            counted
+        });
+
+        // Unauthenticated callers can come from many addresses, so keep the address only if all
+        // calls share it.
+        counted.actor.address.take_if(|first| Some(*first) != address);
+        counted.actor.balancer.take_if(|first| Some(*first) != balancer);
+
+        counted.times = counted.times.saturating_add(1);
+        // Keep the highest index, so that crash recovery knows that everything up to it was
+        // recorded.
+        counted.index = counted.index.max(index);
+    }
+}
+
 impl Aggregator {
     /// Returns the record if it should be written individually, which is always the case if `key`
     /// is `None`. Otherwise adds it to a count.
@@ -60,36 +86,14 @@ impl Aggregator {
             return Some(record);
         }
 
-        let mut kind = (record.actor.call, record.outcome);
         // Calls that return keys are never merged into the catch-all record. There are only a few
         // kinds of such calls, so the number of records stays bounded.
-        let is_separate = caller.counted.contains_key(&kind)
+        let own_kind = (record.actor.call, record.outcome);
+        let is_separate = caller.counted.contains_key(&own_kind)
             || caller.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
-        if !is_separate {
-            kind = (0, i32::from(Code::Unknown).cast_unsigned());
-        }
-
-        let index = record.index;
-        let address = record.actor.address;
-        let balancer = record.actor.balancer;
-        let counted = caller.counted.entry(kind).or_insert_with(|| {
-            let mut counted = Record { touched: Vec::new(), request: None, times: 0, ..record };
-            counted.actor.note = Note::NONE;
-            counted.actor.pid = 0;
-            (counted.actor.call, counted.outcome) = kind;
-            counted
-        });
-
-        // Unauthenticated callers can come from many addresses, so keep the address only if all
-        // calls share it.
-        counted.actor.address.take_if(|first| Some(*first) != address);
-        counted.actor.balancer.take_if(|first| Some(*first) != balancer);
-
-        counted.times = counted.times.saturating_add(1);
-        // Keep the highest index, so that crash recovery knows that everything up to it was
-        // recorded.
-        counted.index = counted.index.max(index);
+        let catch_all = (0, i32::from(Code::Unknown).cast_unsigned());
+        caller.count(if is_separate { own_kind } else { catch_all }, record);
         None
     }
 

@@ -138,19 +138,17 @@ impl Chain {
         // Process one record at a time, because a full audit log is larger than everything else
         // read at startup.
         let mut visit = |position, bytes: &[u8]| {
-            let record = Record::decode(number_at(position), bytes);
-            index.links.follow(number_at(position), bytes);
-            index.add(number_at(position), record.as_ref());
-            record.as_ref().inspect(|record| on_record(record));
+            let number = number_at(position);
+            let record = Record::decode(number, bytes);
+            index.links.follow(number, bytes);
+            index.add(number, record.as_ref());
+            if let Some(record) = &record {
+                on_record(record);
+            }
         };
 
-        let (recovered, log) = log::open_with(
-            location,
-            key.clone(),
-            OPTIONS,
-            WriterHooks { entropy, fault, pulse },
-            &mut visit,
-        )?;
+        let hooks = WriterHooks { entropy, fault, pulse };
+        let (recovered, log) = log::open_with(location, key.clone(), OPTIONS, hooks, &mut visit)?;
 
         index.drop_up_to(recovered.purged.map_or(0, number_at));
         let reader = log.reader();
@@ -205,28 +203,15 @@ impl Chain {
                 return self.page(filter, span);
             }
 
+            // If no further run in the page's range can match, the scan is complete.
             let run = run.map(|run| page.first.max(*run.start())..=page.last.min(*run.end()));
             let Some(run) = run.filter(|run| !run.is_empty()) else {
                 page.advance_past(span, end);
                 break;
             };
 
-            let mut entries = self.read(run)?;
-            if span.is_backwards {
-                entries.reverse();
-            }
-            let mut entries = entries.into_iter();
-            while page.records.len() < span.limit
-                && remaining_bytes > 0
-                && let Some((number, bytes)) = entries.next()
-            {
-                page.advance_past(span, number);
-                let record = Record::decode(number, &bytes);
-                let record = record.filter(|record| matcher.matches(record.at, record.terms()));
-                remaining_bytes =
-                    remaining_bytes.saturating_sub(record.as_ref().map_or(0, |_| bytes.len()));
-                page.records.extend(record);
-            }
+            let entries = self.read(run)?;
+            add_matches(&mut page, entries, span, &matcher, &mut remaining_bytes);
         }
 
         Ok(page)
@@ -237,15 +222,21 @@ impl Chain {
         let (first, last) = numbers.into_inner();
         let entries = self.reader.read(first - 1..last, usize::MAX)?;
         if entries.last().is_some_and(|(position, _)| number_at(*position) == last) {
-            return Ok(entries
-                .into_iter()
-                .map(|(position, bytes)| (number_at(position), bytes))
-                .collect());
+            let numbered =
+                entries.into_iter().map(|(position, bytes)| (number_at(position), bytes));
+            return Ok(numbered.collect());
         }
         let is_dropped = self.index.lock().dropped >= first;
-        is_dropped
-            .then(Vec::new)
-            .ok_or_else(|| io::Error::other(format!("record {last} is missing")))
+        is_dropped.ok_or_else(|| io::Error::other(format!("record {last} is missing")))?;
+        Ok(Vec::new())
+    }
+
+    fn read_if_kept(
+        &self,
+        number: u64,
+        kept: RangeInclusive<u64>,
+    ) -> io::Result<Vec<(u64, Vec<u8>)>> {
+        if kept.contains(&number) { self.read(number..=number) } else { Ok(Vec::new()) }
     }
 
     /// Returns the chain's current state, and the digest of the record whose number is `earlier`.
@@ -256,11 +247,8 @@ impl Chain {
             let ChainVerifier { head, broken_at } = index.links;
             drop(index);
 
-            let is_kept = |number| (first..=head.number).contains(&number);
-            let read_entry =
-                |number| is_kept(number).then(|| self.read(number..=number)).transpose();
-            let oldest = read_entry(first)?.unwrap_or_default();
-            let entries = read_entry(earlier)?.unwrap_or_default();
+            let oldest = self.read_if_kept(first, first..=head.number)?;
+            let entries = self.read_if_kept(earlier, first..=head.number)?;
             // Start over if records were dropped in the meantime.
             if self.index.lock().dropped >= first {
                 continue;
@@ -269,6 +257,7 @@ impl Chain {
             let oldest = oldest.first().and_then(|(number, bytes)| Record::decode(*number, bytes));
             let first_at = oldest.map_or(Timestamp::from_nanos(u64::MAX), |record| record.at);
             let earlier_head = entries.first().map(|(number, bytes)| head_of(*number, bytes));
+            // A broken link no longer counts once the record before it has been dropped.
             let broken_at = if broken_at > first { broken_at } else { 0 };
             return Ok(Report {
                 chain: audit::Chain { first, first_at, head, broken_at },
@@ -328,6 +317,7 @@ impl Writer {
             entries.push(Stored::Entry(position_of(head.number), encoded));
         }
 
+        // Readers must see only the records that are on disk.
         if self.store(entries) {
             let mut index = self.chain.index.lock();
             index.links.head = head;
@@ -365,6 +355,32 @@ impl Writer {
         };
         self.log.submit(Submission { records, done: Some(Box::new(done)) });
         flushed.recv().unwrap_or(false)
+    }
+}
+
+/// Adds the matching entries to a page, until it has enough records or `remaining_bytes` is 0.
+fn add_matches(
+    page: &mut Page<Record>,
+    mut entries: Vec<(u64, Vec<u8>)>,
+    span: Span,
+    matcher: &Matcher<'_>,
+    remaining_bytes: &mut usize,
+) {
+    if span.is_backwards {
+        entries.reverse();
+    }
+
+    for (number, bytes) in entries {
+        if page.records.len() >= span.limit || *remaining_bytes == 0 {
+            break;
+        }
+        page.advance_past(span, number);
+
+        let Some(record) = Record::decode(number, &bytes) else { continue };
+        if matcher.matches(record.at, record.terms()) {
+            *remaining_bytes = remaining_bytes.saturating_sub(bytes.len());
+            page.records.push(record);
+        }
     }
 }
 

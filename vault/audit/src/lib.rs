@@ -27,8 +27,7 @@ mod writer_thread;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -212,10 +211,8 @@ impl Audit {
 
     /// Sends a checkpoint to every sink. A lagging sink writes only the newest one.
     pub fn send_checkpoint(&self, checkpoint: &str) {
-        self.files()
-            .iter()
-            .flat_map(|files| &files.sinks.progress)
-            .for_each(|sink| sink.set_checkpoint(checkpoint));
+        let Some(files) = self.files() else { return };
+        files.sinks.progress.iter().for_each(|sink| sink.set_checkpoint(checkpoint));
     }
 
     /// Returns the retention period in seconds.
@@ -266,9 +263,7 @@ impl Audit {
     pub fn code_of(outcome: &Outcome) -> u32 {
         match outcome {
             Outcome::Done | Outcome::Created(_) | Outcome::Rotated(_) | Outcome::RolledBack(_) => 0,
-            Outcome::Refused(refusal) => {
-                u32::try_from(i32::from(code_of(refusal))).unwrap_or(u32::MAX)
-            }
+            Outcome::Refused(refusal) => i32::from(code_of(refusal)).cast_unsigned(),
         }
     }
 
@@ -294,9 +289,8 @@ impl Audit {
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
     ) -> ReadKind {
-        self.0
-            .as_ref()
-            .map_or(ReadKind::First, |shared| shared.queue.count_repeat(key, actor, attribute))
+        let Some(shared) = &self.0 else { return ReadKind::First };
+        shared.queue.count_repeat(key, actor, attribute)
     }
 
     /// Returns how long a caller must wait before this call, because its changes fill the log.

@@ -27,9 +27,19 @@ const QUEUE_MAX: usize = 65_536;
 /// How many recently queued records are searched for a duplicate of a new call.
 const REPEATS_WITHIN: usize = 32;
 
-/// A flush request. It consists of the channel to notify, and whether to also write the records
-/// held back by the rate limit.
-pub(super) type Flush = (Sender<()>, bool);
+/// A request to be notified once everything recorded so far is on disk.
+pub(super) struct Flush {
+    pub done: Sender<()>,
+    /// Whether to also write the records held back by the rate limit.
+    with_counts: bool,
+}
+
+/// The writer thread's next work.
+pub(super) struct Round {
+    pub records: Vec<Record>,
+    pub flushes: Vec<Flush>,
+    pub is_ending: bool,
+}
 
 /// The error returned once the writer thread has exited.
 pub(super) struct QueueClosed;
@@ -119,7 +129,7 @@ impl RecordQueue {
         if pending.has_ended {
             drop(sender);
         } else {
-            pending.flushes.push((sender, with_counts));
+            pending.flushes.push(Flush { done: sender, with_counts });
             self.work.notify_one();
         }
         drop(pending);
@@ -139,14 +149,13 @@ impl RecordQueue {
     }
 
     /// Waits for work, gives a batch time to accumulate, and returns it.
-    pub(super) fn next_round(&self, idle_max: Duration) -> (Vec<Record>, Vec<Flush>, bool) {
+    pub(super) fn next_round(&self, idle_max: Duration) -> Round {
         let Self { pending, work, has_space, .. } = self;
         let mut pending = pending.lock();
         work.wait_while_for(&mut pending, |state| state.is_idle(), idle_max);
         work.wait_while_for(&mut pending, |state| !state.is_urgent(), FLUSH_INTERVAL);
 
-        let force =
-            pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
+        let force = pending.is_ending || pending.flushes.iter().any(|flush| flush.with_counts);
         // Preallocate for a batch of similar size, because a growing vector is copied and wiped on
         // each reallocation.
         let buffer = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
@@ -157,13 +166,14 @@ impl RecordQueue {
         let flushes = std::mem::take(&mut pending.flushes);
         let is_ending = pending.is_ending;
         records.extend(pending.repeats.take_closed(now_secs, is_ending));
+        // A reader is waiting, so also write the counts of windows that are still open.
         if !flushes.is_empty() {
             records.extend(pending.repeats.take_early(now_secs));
         }
 
         drop(pending);
         has_space.notify_all();
-        (records, flushes, is_ending)
+        Round { records, flushes, is_ending }
     }
 
     /// Wakes all waiters after the writer thread has exited.

@@ -141,6 +141,7 @@ impl RepeatCounter {
         allowance: Option<ReadAllowance>,
         now_secs: u64,
     ) -> Option<Record> {
+        // A caller that is running out of reads gets longer windows.
         let is_low = allowance.is_some_and(|allowance| allowance.left < u64::from(READS.burst / 2));
         let length_secs = if is_low { LONG_WINDOW_SECS } else { WINDOW_SECS };
         let source = self.source_of(actor);
@@ -186,6 +187,7 @@ impl RepeatCounter {
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
     ) -> ReadKind {
+        // The limits on sources apply to each long window.
         if now.secs().abs_diff(self.sources_since_secs) >= LONG_WINDOW_SECS {
             self.sources.clear();
             self.source_count = 0;
@@ -201,6 +203,7 @@ impl RepeatCounter {
         let recorded = self.sources.entry(window.caller).or_default();
         let is_recorded =
             source == window.source || recorded.contains(&self.hasher.hash_one((source, key)));
+        // A known source stops being recorded first, which leaves room for unknown ones.
         let max = if recorded.contains(&source) { SOURCE_READS_MAX } else { SOURCES_MAX };
         if !is_recorded && recorded.len() < max && self.source_count < ALL_SOURCES_MAX {
             return ReadKind::NewSource;

@@ -128,15 +128,18 @@ impl OpenDetails {
 }
 
 impl OpenBuffer {
+    /// Adds `opens` to the line with these details.
     fn count(&mut self, timestamp: Timestamp, mut details: OpenDetails, opens: u64) {
         let lines = self.lines.entry(details.task).or_default();
-        if !self.counted.contains_key(&details) && *lines >= TASK_LINES {
+        // The more lines a task has, the fewer details a new one keeps.
+        if *lines >= TASK_LINES && !self.counted.contains_key(&details) {
             details.pid = 0;
-            if !self.counted.contains_key(&details) && *lines >= 2 * TASK_LINES {
-                details = details.without_process();
-            }
+        }
+        if *lines >= 2 * TASK_LINES && !self.counted.contains_key(&details) {
+            details = details.without_process();
         }
 
+        // A new line is subject to its service's rate limit, which merges the service's tasks.
         if !self.counted.contains_key(&details) {
             let id = details.service.map_or_else(|| details.task.object(), ServiceId::object);
             let service = self

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixDatagram;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -54,35 +54,39 @@ impl Sink {
 
     fn write(&self, lines: &[Value]) -> io::Result<()> {
         match self {
-            Self::File(path) => {
-                let flags = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
-                let mut file = File::options()
-                    .create(true)
-                    .append(true)
-                    .mode(0o600)
-                    .custom_flags(flags)
-                    .open(path)
-                    .map_err(|error| sandbox::explain(path.parent().unwrap_or(path), error))?;
-                let before = file.metadata()?;
-                let text = lines.iter().map(|line| format!("{line}\n"));
-                let written = file.write_all(text.collect::<Vec<_>>().concat().as_bytes());
-                if !before.is_file() {
-                    return written;
-                }
-                // Undo a partial write, which would corrupt the next line.
-                written.inspect_err(|_| drop(file.set_len(before.len())))?;
-                file.sync_data()
-            }
-            Self::Journal(path) => {
-                let socket = UnixDatagram::unbound()?;
-                lines.iter().try_for_each(|line| {
-                    let entry =
-                        format!("SYSLOG_IDENTIFIER=coffer-audit\nPRIORITY=6\nMESSAGE={line}\n");
-                    socket.send_to(entry.as_bytes(), path).map(drop)
-                })
-            }
+            Self::File(path) => append_to_file(path, lines),
+            Self::Journal(path) => send_to_journal(path, lines),
         }
     }
+}
+
+fn append_to_file(path: &Path, lines: &[Value]) -> io::Result<()> {
+    let flags = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
+    let opened =
+        File::options().create(true).append(true).mode(0o600).custom_flags(flags).open(path);
+    let mut file =
+        opened.map_err(|error| sandbox::explain(path.parent().unwrap_or(path), error))?;
+
+    let before = file.metadata()?;
+    let lines: Vec<_> = lines.iter().map(|line| format!("{line}\n")).collect();
+    let written = file.write_all(lines.concat().as_bytes());
+    // A pipe or a device can be neither truncated nor flushed.
+    if !before.is_file() {
+        return written;
+    }
+
+    // Undo a partial write, which would corrupt the next line.
+    written.inspect_err(|_| drop(file.set_len(before.len())))?;
+    file.sync_data()
+}
+
+fn send_to_journal(path: &Path, lines: &[Value]) -> io::Result<()> {
+    let socket = UnixDatagram::unbound()?;
+    for line in lines {
+        let entry = format!("SYSLOG_IDENTIFIER=coffer-audit\nPRIORITY=6\nMESSAGE={line}\n");
+        socket.send_to(entry.as_bytes(), path)?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for Sink {
@@ -138,7 +142,8 @@ impl Source {
             return Ok(None);
         }
 
-        let state = state.filter(|state| {
+        // By default, autolock keeps names out of the sinks.
+        let name_source = state.filter(|state| {
             let has_autolock = state.cluster().is_some_and(|cluster| cluster.wants_autolock());
             self.has_names.unwrap_or(!has_autolock)
         });
@@ -148,7 +153,7 @@ impl Source {
         let last_names = removed.map(|object| (object.id, object.name.as_str())).collect();
         for (log, record) in &records {
             let mut line = record_to_json(*log, record);
-            if let Some(state) = &state {
+            if let Some(state) = &name_source {
                 add_names(&mut line, record, state, &last_names);
             }
             batch.lines.push(line);
@@ -180,25 +185,7 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
     let mut started = Vec::new();
     for name in NAMES {
         let sink = sinks.iter().find(|sink| sink.name() == name);
-        let file = cursor_file(name);
-        let current = sink.map(ToString::to_string);
-
-        let stored = source.dir.read(&file).ok();
-        let stored: Value =
-            stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        let before = stored["Sink"].as_str();
-        let mut cursor = serde_json::from_value(stored["Cursor"].clone()).ok();
-
-        if before != current.as_deref() {
-            let [before, current] = [before, current.as_deref()].map(|sink| sink.unwrap_or("none"));
-            notice(format!("sink changed from {before} to {current}"));
-            cursor = None;
-            match sink {
-                Some(sink) => save_cursor(source.dir.as_ref(), sink, None)?,
-                None => source.dir.remove(&file)?,
-            }
-        }
-
+        let cursor = restore_cursor(source.dir.as_ref(), name, sink, notice)?;
         let Some(sink) = sink else { continue };
         let state = Mutex::new(State { cursor, ..State::default() });
         let progress = Arc::new(Progress { sink: sink.clone(), state });
@@ -211,6 +198,31 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
         started.push(progress);
     }
     Ok(Sinks { progress: started, _source: source })
+}
+
+/// Returns the stored cursor of the sink called `name`. If the sink has changed since it was
+/// stored, this reports the change and resets the cursor.
+fn restore_cursor(
+    dir: &dyn Dir,
+    name: &str,
+    sink: Option<&Sink>,
+    notice: &dyn Fn(String),
+) -> io::Result<Option<[u64; 3]>> {
+    // A missing or damaged file means that there was no sink.
+    let bytes = dir.read(&cursor_file(name)).unwrap_or_default();
+    let stored: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let previous = stored["Sink"].as_str().unwrap_or("none");
+    let current = sink.map_or_else(|| "none".to_owned(), ToString::to_string);
+    if previous == current {
+        return Ok(serde_json::from_value(stored["Cursor"].clone()).ok());
+    }
+
+    notice(format!("sink changed from {previous} to {current}"));
+    match sink {
+        Some(sink) => save_cursor(dir, sink, None)?,
+        None => dir.remove(&cursor_file(name))?,
+    }
+    Ok(None)
 }
 
 fn cursor_file(name: &str) -> String {
@@ -275,6 +287,7 @@ impl Progress {
 
         let mut state = self.state.lock();
         state.cursor = Some(cursor);
+        // Keep a checkpoint that arrived during the write.
         state.checkpoint.take_if(|pending| Some(&*pending) == checkpoint.as_ref());
         for (count, _) in &gaps {
             state.missed += count;
@@ -282,11 +295,11 @@ impl Progress {
         }
         drop(state);
 
-        let Some(shared) = audit.upgrade() else { return Ok(false) };
+        let Some(source) = audit.upgrade() else { return Ok(false) };
         for (_, text) in gaps {
-            shared.record_notice(format!("sink {} missed {text}", self.sink));
+            source.record_notice(format!("sink {} missed {text}", self.sink));
         }
-        save_cursor(shared.dir.as_ref(), &self.sink, Some(cursor)).map(|()| true)
+        save_cursor(source.dir.as_ref(), &self.sink, Some(cursor)).map(|()| true)
     }
 }
 
@@ -319,6 +332,7 @@ fn record_to_json(log: Log, record: &Record) -> Value {
         Code::Ok => "OK".to_owned(),
         code => format!("{code:?}"),
     };
+    // Each object gets a version, which is null if it is 0 or missing.
     let versions = record.versions.iter().map(|number| Some(*number).filter(|number| *number != 0));
     let versions = versions.chain(std::iter::repeat(None));
 

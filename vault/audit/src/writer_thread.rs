@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::chain::Writer;
 use super::files::{AuditDirectory, Files, FilesCell, io_error};
 use super::pacing::Pacer;
-use super::queue::RecordQueue;
+use super::queue::{RecordQueue, Round};
 use super::rescue::RescueLog;
 use super::sink::{self, Source};
 use super::{Record, Settings};
@@ -112,7 +112,8 @@ impl WriterThread {
 
     pub(super) fn run(mut self) {
         loop {
-            let (records, flushes, is_ending) = self.running.waiting.next_round(EXPIRE_EVERY);
+            let Round { records, flushes, is_ending } =
+                self.running.waiting.next_round(EXPIRE_EVERY);
             for record in &records {
                 self.pacer.lock().add(record, true);
             }
@@ -121,9 +122,9 @@ impl WriterThread {
                 log.select(&self.writers).append(&batch);
                 self.expire(log);
             }
-            for (done, _) in flushes {
+            for flush in flushes {
                 // Ignore errors, because the requester may have stopped waiting.
-                done.send(()).ok();
+                flush.done.send(()).ok();
             }
             if is_ending {
                 return;

@@ -48,6 +48,7 @@ impl Files {
 
         let mut number = 0;
         let mut chain = CHAIN_START.to_owned();
+        // Read the previous file too, because the newest may have no complete line yet.
         for age in [1, 0] {
             let Ok(file) = File::open(path(directory, age)) else { continue };
             // Ignore a line that was truncated by a crash, and continue the chain from the last
@@ -125,10 +126,18 @@ fn ends_with_newline(path: &Path) -> io::Result<bool> {
     Ok(last == *b"\n")
 }
 
+/// Returns a record's JSON line and its digest, which covers `previous` and all other fields.
 fn encode_line(record: &OpenLogEntry, previous: &str) -> (String, String) {
     let OpenLogEntry { number, at: timestamp, details, times } = record;
     let OpenDetails { task, service, object, version, pid, uid, program, is_refused, reader, gap } =
         details;
+    let outcome = if *is_refused {
+        "refused"
+    } else if gap.is_empty() {
+        "opened"
+    } else {
+        "gap"
+    };
     let mut line = json!({
         "Number": number,
         "Time": timestamp.to_string(),
@@ -140,7 +149,7 @@ fn encode_line(record: &OpenLogEntry, previous: &str) -> (String, String) {
         "PID": pid,
         "UID": uid,
         "Program": program,
-        "Outcome": if *is_refused { "refused" } else if gap.is_empty() { "opened" } else { "gap" },
+        "Outcome": outcome,
         "Times": times,
     });
 
@@ -183,6 +192,8 @@ pub(super) fn parse_line(line: &[u8]) -> Option<(OpenLogEntry, String)> {
     Some((record, text("Chain")?.to_owned()))
 }
 
+/// Checks the chain from the oldest file to the newest. Returns the first and last record numbers,
+/// which are 0 if the log is empty.
 pub(super) fn verify(
     directory: &Path,
     should_continue: &dyn Fn() -> bool,
@@ -211,13 +222,14 @@ pub(super) fn verify(
             let is_chained = previous.is_none_or(|digest| encode_line(&record, &digest).1 == chain);
             let is_next = last == 0 || last.checked_add(1) == Some(record.number);
             if !is_chained || !is_next {
-                return Err(format!(
-                    "{}: the hash chain is broken; a record was changed, removed or reordered",
-                    location()
-                ));
+                let problem =
+                    "the hash chain is broken; a record was changed, removed or reordered";
+                return Err(format!("{}: {problem}", location()));
             }
 
-            first = if first == 0 { record.number } else { first };
+            if first == 0 {
+                first = record.number;
+            }
             last = record.number;
             previous = Some(chain);
         }

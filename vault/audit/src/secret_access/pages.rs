@@ -84,6 +84,7 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
         .take(span.limit)
         .collect();
 
+    // Unless the page is full, the rest of the file has been scanned.
     let last_scanned = match page.records.last() {
         Some(last) if page.records.len() == span.limit => last.number,
         _ if span.is_backwards => log_file.first.number,
