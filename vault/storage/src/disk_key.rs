@@ -13,8 +13,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use chacha20poly1305::aead::{AeadInOut, KeyInit};
-use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
+use chacha20poly1305::Tag;
 use coffer_core::keys::seal::wipe_stack;
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::DISK_KEYS_MAX;
@@ -23,7 +22,7 @@ use parking_lot::Mutex;
 use ring::digest;
 use zeroize::Zeroizing;
 
-use super::seal::{FileError, array};
+use super::seal::{FileError, FileFormat, array, decrypt, encrypt};
 
 /// A cluster's unlock key and its version.
 pub struct OpenedUnlockKey {
@@ -33,8 +32,9 @@ pub struct OpenedUnlockKey {
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "disk.key";
-const MAGIC: &[u8; 8] = b"COFFDSK1";
-const VERSION: u16 = 1;
+const FORMAT: FileFormat = FileFormat { magic: b"COFFDSK1", version: 1 };
+/// The offset of the number of slots.
+const COUNT_AT: usize = 10;
 const HEAD_BYTES: usize = 12;
 const SLOT_BYTES: usize = 80;
 /// The size of a slot's associated data: the kind, the reserved bytes and the unlock key version.
@@ -232,8 +232,8 @@ impl DiskKey {
         let keys: Vec<_> = self.keys.iter().skip(first_kept).chain(next).collect();
         let length = HEAD_BYTES + keys.len() * SLOT_BYTES + DIGEST_BYTES;
         let mut file = Zeroizing::new(Vec::with_capacity(length));
-        file.extend_from_slice(MAGIC);
-        file.extend_from_slice(&VERSION.to_le_bytes());
+        file.extend_from_slice(FORMAT.magic);
+        file.extend_from_slice(&FORMAT.version.to_le_bytes());
         let count = u16::try_from(keys.len()).expect("there are at most 64 keys");
         file.extend_from_slice(&count.to_le_bytes());
         for generation in keys {
@@ -288,36 +288,24 @@ impl DiskKey {
             next: OnceLock::from(Box::new(next)),
             ..generation
         });
-        let empty_error = FileError::Length { file: NAME, offset: 10 };
+        let empty_error = FileError::Length { file: NAME, offset: COUNT_AT };
         Ok(Self::from_generations(linked.ok_or(empty_error)?, lock))
     }
 }
 
 /// Validates the file's header and digest, and returns its slots.
 fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
-    if file.len() < HEAD_BYTES + DIGEST_BYTES {
-        return Err(FileError::TooShort { file: NAME, length: file.len() }.into());
-    }
-    if file[..8] != *MAGIC {
-        return Err(FileError::OtherMagic { file: NAME }.into());
-    }
-
-    let version = u16::from_le_bytes(array(file, 8));
-    if version != VERSION {
-        return Err(
-            FileError::OtherVersion { file: NAME, found: version, supported: VERSION }.into()
-        );
-    }
+    FORMAT.check(NAME, file, HEAD_BYTES + DIGEST_BYTES)?;
 
     let (body, digest) = file.split_at(file.len() - DIGEST_BYTES);
     if digest::digest(&digest::SHA256, body).as_ref() != digest {
         return Err(FileError::DoesNotOpen { file: NAME, offset: HEAD_BYTES }.into());
     }
 
-    let count = u16::from_le_bytes(array(file, 10));
+    let count = u16::from_le_bytes(array(file, COUNT_AT));
     let is_complete = body.len() == HEAD_BYTES + usize::from(count) * SLOT_BYTES;
     if !is_complete || !(1..=DISK_KEYS_MAX).contains(&count) {
-        return Err(FileError::Length { file: NAME, offset: 10 }.into());
+        return Err(FileError::Length { file: NAME, offset: COUNT_AT }.into());
     }
     Ok(&body[HEAD_BYTES..])
 }
@@ -374,28 +362,6 @@ fn open_slot(slot: &[u8], unlock_key: &[u8; KEY_BYTES], key: &mut [u8]) -> bool 
 /// those IDs cannot be opened with another node's disk key.
 fn associated_data(slot: &[u8]) -> Vec<u8> {
     [b"coffer disk key v1\0".as_slice(), &slot[..SLOT_HEAD]].concat()
-}
-
-/// Encrypts a key in place. This function must not be inlined, because `wipe_stack` cannot wipe its
-/// caller's own frame.
-#[inline(never)]
-fn encrypt(unlock_key: &[u8; KEY_BYTES], nonce: [u8; 24], aad: &[u8], buffer: &mut [u8]) -> Tag {
-    XChaCha20Poly1305::new(unlock_key.into())
-        .encrypt_inout_detached(&XNonce::from(nonce), aad, buffer.into())
-        .expect("a key is far below the cipher's limit")
-}
-
-/// Decrypts a key in place. Like `encrypt`, this function must not be inlined.
-#[inline(never)]
-fn decrypt(
-    unlock_key: &[u8; KEY_BYTES],
-    nonce: [u8; 24],
-    aad: &[u8],
-    tag: Tag,
-    buffer: &mut [u8],
-) -> bool {
-    let cipher = XChaCha20Poly1305::new(unlock_key.into());
-    cipher.decrypt_inout_detached(&XNonce::from(nonce), aad, buffer.into(), &tag).is_ok()
 }
 
 /// An error from reading the disk key file.

@@ -10,6 +10,11 @@ use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
 use coffer_core::keys::seal::wipe_stack;
 use zeroize::Zeroizing;
 
+// The offsets of the header's fields.
+const VERSION_AT: usize = 8;
+const RESERVED_AT: usize = 10;
+const LENGTH_AT: usize = 12;
+
 const HEAD_BYTES: usize = 16;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
@@ -19,6 +24,29 @@ const TAG_BYTES: usize = 16;
 pub struct FileFormat {
     pub magic: &'static [u8; 8],
     pub version: u16,
+}
+
+impl FileFormat {
+    /// Checks that a file has at least `bytes_min` bytes, and starts with this magic and version.
+    pub(crate) fn check(
+        self,
+        name: &'static str,
+        file: &[u8],
+        bytes_min: usize,
+    ) -> Result<(), FileError> {
+        if file.len() < bytes_min {
+            return Err(FileError::TooShort { file: name, length: file.len() });
+        }
+        if !file.starts_with(self.magic) {
+            return Err(FileError::OtherMagic { file: name });
+        }
+
+        let found = u16::from_le_bytes(array(file, VERSION_AT));
+        if found != self.version {
+            return Err(FileError::OtherVersion { file: name, found, supported: self.version });
+        }
+        Ok(())
+    }
 }
 
 /// An error from reading a stored file. Every variant says where the problem is.
@@ -32,7 +60,9 @@ pub enum FileError {
         "{file}: offset 8: format version {found} is not supported; this program reads up to {supported}"
     )]
     OtherVersion { file: &'static str, found: u16, supported: u16 },
-    #[error("{file}: offset {offset}: invalid length or reserved bytes")]
+    #[error("{file}: offset {RESERVED_AT}: the reserved bytes are not zero")]
+    Reserved { file: &'static str },
+    #[error("{file}: offset {offset}: the stored length is invalid")]
     Length { file: &'static str, offset: usize },
     #[error("{file}: offset {offset}: cannot decrypt: damaged, or belongs to another node")]
     DoesNotOpen { file: &'static str, offset: usize },
@@ -90,7 +120,12 @@ pub(crate) fn seal_file(
 /// Encrypts a body in place. This function must not be inlined, because `wipe_stack` cannot wipe
 /// its caller's own frame.
 #[inline(never)]
-fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], aad: &[u8], body: &mut [u8]) -> Tag {
+pub(crate) fn encrypt(
+    key: &[u8; 32],
+    nonce: [u8; NONCE_BYTES],
+    aad: &[u8],
+    body: &mut [u8],
+) -> Tag {
     XChaCha20Poly1305::new(key.into())
         .encrypt_inout_detached(&XNonce::from(nonce), aad, body.into())
         .expect("the body is far below the cipher's limit")
@@ -121,7 +156,7 @@ pub(crate) fn open_file(
 
 /// Decrypts a body in place. Like `encrypt`, this function must not be inlined.
 #[inline(never)]
-fn decrypt(
+pub(crate) fn decrypt(
     key: &[u8; 32],
     nonce: [u8; NONCE_BYTES],
     aad: &[u8],
@@ -139,28 +174,14 @@ fn checked_body<'a>(
     file: &'a [u8],
 ) -> Result<&'a [u8], FileError> {
     let overhead = HEAD_BYTES + NONCE_BYTES + TAG_BYTES;
-    if file.len() < overhead {
-        return Err(FileError::TooShort { file: name, length: file.len() });
-    }
+    format.check(name, file, overhead)?;
 
-    if file[..8] != *format.magic {
-        return Err(FileError::OtherMagic { file: name });
+    if array(file, RESERVED_AT) != [0_u8; 2] {
+        return Err(FileError::Reserved { file: name });
     }
-    let version = u16::from_le_bytes(array(file, 8));
-    if version != format.version {
-        return Err(FileError::OtherVersion {
-            file: name,
-            found: version,
-            supported: format.version,
-        });
-    }
-
-    if file[10..12] != [0, 0] {
-        return Err(FileError::Length { file: name, offset: 10 });
-    }
-    let length = u32::from_le_bytes(array(file, 12));
-    if usize::try_from(length).ok() != Some(file.len() - overhead) {
-        return Err(FileError::Length { file: name, offset: 12 });
+    let length = u32::from_le_bytes(array(file, LENGTH_AT));
+    if usize::try_from(length) != Ok(file.len() - overhead) {
+        return Err(FileError::Length { file: name, offset: LENGTH_AT });
     }
     Ok(&file[HEAD_BYTES + NONCE_BYTES..file.len() - TAG_BYTES])
 }
@@ -196,6 +217,18 @@ mod tests {
             assert!(open(&file[..offset]).is_err(), "truncated at {offset}");
         }
         assert!(open(&[file.as_slice(), &[0]].concat()).is_err(), "a trailing byte is rejected");
+    }
+
+    #[test]
+    fn error_names_the_damaged_header_field() {
+        for (offset, expected) in [
+            (RESERVED_AT, FileError::Reserved { file: "test" }),
+            (LENGTH_AT, FileError::Length { file: "test", offset: LENGTH_AT }),
+        ] {
+            let mut file = seal_file(FORM, &[1; 32], [2; 24], b"here", b"some body");
+            file[offset] ^= 1;
+            assert_eq!(open(&file), Err(expected));
+        }
     }
 
     #[test]
