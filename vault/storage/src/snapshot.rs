@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use coffer_core::id::ClusterId;
 use coffer_core::keys::seal::{DataKey, Epoch};
+use coffer_core::number::saturate;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
@@ -110,6 +111,7 @@ impl SnapshotWriter {
         cluster: ClusterId,
         salt: [u8; 32],
     ) -> io::Result<Self> {
+        // Remove what an interrupted snapshot may have left behind.
         let temp_name = format!("{name}.new");
         match dir.remove(&temp_name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -129,7 +131,7 @@ impl SnapshotWriter {
             name: name.to_owned(),
             file,
             sealing: SnapshotCipher::new(key, cluster, head),
-            offset: as_u64(HEAD_BYTES),
+            offset: saturate::<u64>(HEAD_BYTES),
             piece: 0,
             buffer: Vec::new(),
             flushed: 0,
@@ -163,13 +165,13 @@ impl SnapshotWriter {
         let tag = tag.map_err(|_| io::Error::other("a snapshot chunk is too large to encrypt"))?;
         self.buffer.extend_from_slice(tag.as_ref());
         self.file.write_at(self.offset, &self.buffer)?;
-        self.offset += as_u64(self.buffer.len());
+        self.offset += saturate::<u64>(self.buffer.len());
         self.piece += 1;
         if self.offset - self.flushed >= FLUSH_BYTES {
             self.file.flush_and_drop_cache()?;
             self.flushed = self.offset;
         }
-        self.pace.throttle(as_u64(self.buffer.len()));
+        self.pace.throttle(saturate::<u64>(self.buffer.len()));
         self.start_piece();
         Ok(())
     }
@@ -191,47 +193,51 @@ pub fn read_records(
     cluster: ClusterId,
     mut visit: impl FnMut(&[u8]) -> Option<()>,
 ) -> Result<(), SnapshotError> {
-    let file = || name.to_owned();
     let mut source = Source { bytes: io::BufReader::with_capacity(READ_BYTES, bytes), offset: 0 };
-    let io_error =
-        |offset| move |source| SnapshotError::Io { file: name.to_owned(), offset, source };
+    let io_error = |offset, source| SnapshotError::Io { file: name.to_owned(), offset, source };
+    let damaged = |offset| SnapshotError::Damaged { file: name.to_owned(), offset };
 
     let mut head = Vec::new();
-    let is_complete = source.read_into(HEAD_BYTES, &mut head).map_err(io_error(0))?;
-    if !is_complete || head[..8] != *MAGIC {
-        return Err(SnapshotError::NotASnapshot { file: file() });
-    }
-    let head: [u8; HEAD_BYTES] = array(&head, 0);
-
-    let version = u16::from_le_bytes(array(&head, 8));
-    if version != VERSION {
-        return Err(SnapshotError::Version { file: file(), found: version });
-    }
-
-    let epoch = u32::from_le_bytes(array(&head, 12));
-    let key = keyring.key(Epoch(epoch));
-    let key = key.ok_or_else(|| SnapshotError::Epoch { file: file(), epoch })?;
-    let sealing = SnapshotCipher::new(key, cluster, head);
+    source.read_into(HEAD_BYTES, &mut head).map_err(|error| io_error(0, error))?;
+    let sealing = parse_head(name, &head, keyring, cluster)?;
 
     let mut body = Vec::new();
     for piece in 0.. {
         let offset = source.offset;
-        let damaged = || SnapshotError::Damaged { file: file(), offset };
-        let opened =
-            open_piece(&sealing, piece, &mut source, &mut body).map_err(io_error(offset))?;
-        let is_last = opened.ok_or_else(damaged)?;
-        split_records(&body, &mut visit).ok_or_else(damaged)?;
+        let is_last = open_piece(&sealing, piece, &mut source, &mut body)
+            .map_err(|error| io_error(offset, error))?
+            .ok_or_else(|| damaged(offset))?;
+        split_records(&body, &mut visit).ok_or_else(|| damaged(offset))?;
         if is_last {
             break;
         }
     }
 
     let offset = source.offset;
-    let mut rest = Vec::new();
-    if source.read_into(1, &mut rest).map_err(io_error(offset))? {
-        return Err(SnapshotError::Damaged { file: file(), offset });
+    let has_more = source.read_into(1, &mut Vec::new()).map_err(|error| io_error(offset, error))?;
+    if has_more { Err(damaged(offset)) } else { Ok(()) }
+}
+
+/// Checks a file's header, and derives the cipher for its pieces.
+fn parse_head(
+    name: &str,
+    head: &[u8],
+    keyring: &Keyring,
+    cluster: ClusterId,
+) -> Result<SnapshotCipher, SnapshotError> {
+    let file = name.to_owned();
+    if head.len() < HEAD_BYTES || !head.starts_with(MAGIC) {
+        return Err(SnapshotError::NotASnapshot { file });
     }
-    Ok(())
+
+    let version = u16::from_le_bytes(array(head, 8));
+    if version != VERSION {
+        return Err(SnapshotError::Version { file, found: version });
+    }
+
+    let epoch = u32::from_le_bytes(array(head, 12));
+    let key = keyring.key(Epoch(epoch)).ok_or(SnapshotError::Epoch { file, epoch })?;
+    Ok(SnapshotCipher::new(key, cluster, array(head, 0)))
 }
 
 /// A reader that tracks its offset in the file.
@@ -245,8 +251,8 @@ impl<R: Read> Source<R> {
     /// bytes that exist.
     fn read_into(&mut self, count: usize, buffer: &mut Vec<u8>) -> io::Result<bool> {
         buffer.clear();
-        let n = self.bytes.by_ref().take(as_u64(count)).read_to_end(buffer)?;
-        self.offset += as_u64(n);
+        let n = self.bytes.by_ref().take(saturate::<u64>(count)).read_to_end(buffer)?;
+        self.offset += saturate::<u64>(n);
         Ok(n == count)
     }
 }
@@ -263,11 +269,8 @@ fn open_piece(
     }
 
     let head: [u8; PIECE_HEAD] = array(body, 0);
-    let length = usize::try_from(u32::from_le_bytes(array(&head, 0))).ok();
-    let Some(sealed_len) = length.and_then(|length| length.checked_add(TAG)) else {
-        return Ok(None);
-    };
-    if !source.read_into(sealed_len, body)? {
+    let length = saturate::<usize>(u32::from_le_bytes(array(&head, 0)));
+    if !source.read_into(length.saturating_add(TAG), body)? {
         return Ok(None);
     }
 
@@ -275,8 +278,9 @@ fn open_piece(
     if sealing.key.open_in_place(SnapshotCipher::nonce(piece), aad, body).is_err() {
         return Ok(None);
     }
-    body.truncate(sealed_len - TAG);
+    body.truncate(length);
 
+    // The flag is trusted only now that the piece has been authenticated.
     Ok(match head[4] {
         0 => Some(false),
         1 => Some(true),
@@ -293,10 +297,6 @@ fn split_records(mut body: &[u8], visit: &mut impl FnMut(&[u8]) -> Option<()>) -
         body = rest;
     }
     Some(())
-}
-
-fn as_u64(bytes: usize) -> u64 {
-    u64::try_from(bytes).expect("sizes fit in 64 bits")
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ impl DiskWatch {
     ) -> std::io::Result<Self> {
         let (state_sender, state) = watch::channel(DiskState::Responsive);
         let (stop, stopped) = mpsc::channel();
-        let monitor = Monitor {
+        let mut monitor = Monitor {
             writers: writers.clone(),
             timeouts,
             state_sender,
@@ -128,7 +128,6 @@ impl DiskWatch {
             return Ok(Self { state, stop: Some(stop), thread: None, writers, hangs_after });
         }
 
-        let mut monitor = monitor;
         let run = move || {
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 monitor.check(Instant::now());
@@ -189,6 +188,8 @@ struct Monitor {
 }
 
 impl Monitor {
+    /// Publishes the disk's state, based on the oldest operation in progress, and reports the disk
+    /// as lost once that has hung for too long.
     fn check(&mut self, now: Instant) {
         // After a long gap, the whole process or machine was paused. That is not the disk's fault.
         let gap = now.saturating_duration_since(std::mem::replace(&mut self.checked_at, now));

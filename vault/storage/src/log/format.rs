@@ -132,14 +132,15 @@ pub(super) fn parse_segment(
         salt: array(block, 32),
     };
 
+    // The header does not say which disk key it is sealed under, so try each one.
     let (header, tag) = block.split_at(SEGMENT_HEAD - TAG);
-    let mut generations = key.disk_key.all().into_iter().map(|(generation, _)| generation);
-    let opened = generations.find_map(|generation| {
+    for (generation, _) in key.disk_key.all() {
         let segment = key.derive_segment_key(head.number, &head.salt, generation);
-        segment.open(0, header, &mut tag.to_vec()).map(|()| (segment, generation))
-    });
-    let (segment, generation) = opened.ok_or(FormatError::Damaged)?;
-    Ok((head, segment, generation))
+        if segment.open(0, header, &mut tag.to_vec()).is_some() {
+            return Ok((head, segment, generation));
+        }
+    }
+    Err(FormatError::Damaged)
 }
 
 /// A decrypted batch.
@@ -150,16 +151,6 @@ pub(super) struct Batch {
     pub body: Zeroizing<Vec<u8>>,
     /// The batch's size on disk in bytes, including padding.
     pub length: usize,
-}
-
-impl Batch {
-    /// Returns an empty placeholder.
-    pub(super) fn none() -> Self {
-        let previous_tag = [0; TAG];
-        let tag = [0; TAG];
-        let body = Zeroizing::default();
-        Self { counter: 0, previous_tag, tag, body, length: 0 }
-    }
 }
 
 /// Reserves space for a batch header. Append the records, then call `finish_batch`.
@@ -203,17 +194,17 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
     if head.iter().all(|byte| *byte == 0) {
         return Err(FormatError::Absent);
     }
-    if u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC || head[48..] != [0; 16] {
+    if u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC || head[TAG_AT + TAG..] != [0; 16] {
         return Err(FormatError::Damaged);
     }
 
-    let body_len = u32::from_le_bytes(array(head, 4));
-    let body_len = usize::try_from(body_len).map_err(|_| FormatError::Damaged)?;
+    let body_len = saturate::<usize>(u32::from_le_bytes(array(head, 4)));
     let end = BATCH_HEAD.checked_add(body_len).ok_or(FormatError::Damaged)?;
     let body = bytes.get(BATCH_HEAD..end).ok_or(FormatError::Damaged)?;
 
     let counter = u64::from_le_bytes(array(head, 8));
     let tag: [u8; TAG] = array(head, TAG_AT);
+    // Nonce 0 belongs to the segment header.
     if counter == 0 {
         return Err(FormatError::Damaged);
     }
@@ -224,6 +215,7 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
     key.open(counter, &head[..TAG_AT], &mut plaintext).ok_or(FormatError::Damaged)?;
     plaintext.truncate(body_len);
 
+    // The tag does not cover the padding, so check it separately.
     let length = end.next_multiple_of(BATCH_ALIGN);
     let padding = bytes.get(end..length.min(bytes.len())).unwrap_or_default();
     if padding != &[0; BATCH_ALIGN][..padding.len()] {

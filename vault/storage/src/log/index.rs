@@ -43,13 +43,8 @@ struct BatchLocation {
 impl Index {
     /// Starts a new segment, which receives all subsequent entries.
     pub(super) fn start_segment(&self, number: u64, salt: [u8; 32], generation: usize, bytes: u64) {
-        self.0.lock().push_back(IndexedSegment {
-            number,
-            salt,
-            generation,
-            bytes,
-            batches: Vec::new(),
-        });
+        let segment = IndexedSegment { number, salt, generation, bytes, batches: Vec::new() };
+        self.0.lock().push_back(segment);
     }
 
     /// Records the final size of the newest segment.

@@ -15,6 +15,7 @@ use super::LogKey;
 use super::error::{LogError, io_error};
 use super::format::segment_name;
 use crate::dir::{Dir, StoredFile, replace};
+use crate::disk_key::try_each_key;
 use crate::seal::{FileError, FileFormat, array, open_file, seal_file};
 
 const FORM: FileFormat = FileFormat { magic: b"COFFMRK1", version: 1 };
@@ -49,11 +50,9 @@ fn encode_slot(key: &LogKey, number: u64, random: [u8; 32]) -> Vec<u8> {
 fn decode_slot(key: &LogKey, slot: &[u8]) -> Result<u64, FileError> {
     let torn = FileError::DoesNotOpen { file: NAME, offset: 0 };
     let (sealed, rest) = slot.split_at_checked(SEALED).ok_or_else(|| torn.clone())?;
-    let open = |disk_key| open_file(NAME, FORM, disk_key, &key.context, sealed);
-    let older = key.disk_key.all().into_iter().skip(1);
     // Until startup completes, a slot may be sealed under an older key.
-    let body = older.fold(open(key.disk_key.expose()), |opened, (_, disk_key)| {
-        opened.or_else(|error| open(disk_key).map_err(|_| error))
+    let body = try_each_key(&key.disk_key, |disk_key| {
+        open_file(NAME, FORM, disk_key, &key.context, sealed)
     })?;
     if body.len() != 8 || slot.len() != SLOT || rest.iter().any(|byte| *byte != 0) {
         return Err(torn);
@@ -77,6 +76,7 @@ impl MarkFile {
             return Err(damaged(file.len().min(2 * SLOT)));
         }
 
+        // An unknown version is reported as such, because it does not mean damage.
         let slots = [&file[..SLOT], &file[SLOT..]].map(|slot| decode_slot(key, slot));
         for opened in &slots {
             if let Err(FileError::OtherVersion { found, .. }) = opened {

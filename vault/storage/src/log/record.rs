@@ -66,6 +66,7 @@ pub(super) const HEAD_BYTES: usize = 5;
 
 /// Appends a record's bytes.
 pub(super) fn encode(record: &Record, out: &mut Vec<u8>) {
+    // Reserve the header, and fill it in once the length is known.
     let start = out.len();
     out.extend_from_slice(&[0; HEAD_BYTES]);
     let kind = match record {
@@ -144,6 +145,7 @@ pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Record>> {
     Some(records)
 }
 
+/// Decodes the body of one record, rejecting trailing bytes.
 fn decode_one(kind: u8, body: &[u8]) -> Option<Record> {
     let mut body = Reader(body);
     let record = match kind {

@@ -7,9 +7,11 @@
 
 use std::collections::VecDeque;
 
+use coffer_core::number::saturate;
+
 use super::error::{LogError, io_error};
 use super::format::{
-    BATCH_ALIGN, Batch, FormatError, LogKey, SEGMENT_HEAD, SPARE, SegmentKey, TAG, parse_segment,
+    BATCH_ALIGN, Batch, FormatError, LogKey, SEGMENT_HEAD, SPARE, SegmentKey, parse_segment,
     segment_name,
 };
 use super::index::Index;
@@ -94,7 +96,8 @@ pub(super) fn read(
     // Ignore the segments before a gap in the numbering. After a power failure, any of the segments
     // that were deleted together may reappear. If entries are really missing, that is detected
     // below.
-    let gap = numbers.windows(2).rposition(|pair| pair[0].checked_add(1) != Some(pair[1]));
+    let gap =
+        numbers.array_windows().rposition(|&[number, next]| number.checked_add(1) != Some(next));
     let (released, numbers) = numbers.split_at(gap.map_or(0, |index| index + 1));
 
     let mut replay = Replay::new(keep_bytes, visit);
@@ -102,7 +105,8 @@ pub(super) fn read(
         if !should_continue() {
             return Err(LogError::Cancelled);
         }
-        replay.replay_segment(dir, key, *number, Some(number) == numbers.last())?;
+        let is_newest = Some(number) == numbers.last();
+        replay.replay_segment(dir, key, *number, is_newest)?;
     }
 
     replay.tail.free = names.into_iter().filter(|name| name.starts_with(SPARE)).collect();
@@ -177,22 +181,12 @@ enum SegmentEnd {
 /// A segment whose header and opening record have been read.
 struct Segment<'a> {
     name: &'a str,
-    number: u64,
     salt: [u8; 32],
     /// The segment's disk key generation.
     generation: usize,
     key: SegmentKey,
     window: Window<'a>,
     opening: OpeningRecord,
-    first: Batch,
-}
-
-/// The previous batch, which the next batch must link to.
-#[derive(Clone, Copy)]
-struct PreviousBatch {
-    counter: u64,
-    tag: [u8; TAG],
-    is_seal: bool,
 }
 
 enum NextBatch {
@@ -204,17 +198,8 @@ enum NextBatch {
 }
 
 impl Segment<'_> {
-    /// Reads the batch at `offset`, provided that it links to `previous`. If `previous` is `None`,
-    /// returns the segment's first batch.
-    fn read_next_batch(
-        &mut self,
-        offset: usize,
-        previous: Option<PreviousBatch>,
-    ) -> Result<NextBatch, LogError> {
-        let Some(previous) = previous else {
-            let opening = std::mem::replace(&mut self.first, Batch::none());
-            return Ok(NextBatch::Batch(opening));
-        };
+    /// Reads the batch at `offset`, provided that it links to `previous`.
+    fn read_next_batch(&mut self, offset: usize, previous: &Batch) -> Result<NextBatch, LogError> {
         let batch = self.window.read_batch(&self.key, offset);
         Ok(match batch.map_err(|source| io_error("reading", self.name, source))? {
             // Allow gaps in the counter, because a value is skipped when a batch overwrites a seal
@@ -230,12 +215,13 @@ impl Segment<'_> {
     }
 }
 
+/// Opens and authenticates a segment. Also returns its first batch, which is the opening record.
 fn open_segment<'a>(
     dir: &'a dyn Dir,
     key: &LogKey,
     number: u64,
     name: &'a str,
-) -> Result<Segment<'a>, LogError> {
+) -> Result<(Segment<'a>, Batch), LogError> {
     let read_error = |source| io_error("reading", name, source);
     let mut window = Window::open(dir, name, SCAN_CHUNK_BYTES).map_err(read_error)?;
 
@@ -247,24 +233,25 @@ fn open_segment<'a>(
     })?;
 
     if head.number != number {
-        return Err(damaged(16));
+        return Err(damaged(16)); // the offset of the number in the header
     }
     // A segment is renamed into place only after it is fully flushed, so a short one was truncated.
-    if usize::try_from(head.size).map_or(true, |size| window.length() < size) {
+    if saturate::<u64>(window.length()) < head.size {
         return Err(damaged(window.length()));
     }
 
-    let first = window.read_batch(&key, SEGMENT_HEAD).map_err(read_error)?;
-    let first = first.ok().filter(|batch| batch.counter == 1);
     // A segment is renamed into place only after its opening record is flushed, so an invalid first
     // batch is corruption rather than a torn tail.
-    let first = first.ok_or_else(|| damaged(SEGMENT_HEAD))?;
+    let first = match window.read_batch(&key, SEGMENT_HEAD).map_err(read_error)? {
+        Ok(batch) if batch.counter == 1 => batch,
+        _ => return Err(damaged(SEGMENT_HEAD)),
+    };
     let opening = match decode(&first.body).as_deref() {
         Some([Record::Open(opening)]) if opening.previous_tag == first.previous_tag => *opening,
         _ => return Err(damaged(SEGMENT_HEAD)),
     };
 
-    Ok(Segment { name, number, salt: head.salt, generation, key, window, opening, first })
+    Ok((Segment { name, salt: head.salt, generation, key, window, opening }, first))
 }
 
 fn is_seal(batch: &Batch) -> bool {
@@ -342,6 +329,7 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// Replays a segment's batches for as long as each links to the one before it.
     fn replay_segment(
         &mut self,
         dir: &dyn Dir,
@@ -350,51 +338,47 @@ impl<'a> Replay<'a> {
         is_newest: bool,
     ) -> Result<(), LogError> {
         let name = segment_name(number);
-        let mut segment = open_segment(dir, key, number, &name)?;
+        let (mut segment, mut batch) = open_segment(dir, key, number, &name)?;
         self.replay_opening(&segment.opening)?;
         self.tail.index.start_segment(number, segment.salt, segment.generation, 0);
 
-        let mut highest = 0;
+        let mut highest_index = 0;
         let mut end = SEGMENT_HEAD;
-        let mut last_span = (0, 0);
-        let mut previous = None;
+        let mut last_span = 0..0;
         let is_absent = loop {
-            let batch = match segment.read_next_batch(end, previous)? {
-                NextBatch::Batch(batch) => batch,
-                NextBatch::End { is_absent } => break is_absent,
-            };
-
-            let is_seal = is_seal(&batch);
             // Do not treat a seal record as the last batch. Seals are optional, so no batch links
             // to them.
-            if !is_seal {
-                (self.tail.last_counter, self.tail.last_tag) = (batch.counter, batch.tag);
-                last_span = (end, batch.length);
+            if !is_seal(&batch) {
+                self.tail.last_counter = batch.counter;
+                self.tail.last_tag = batch.tag;
+                last_span = end..end + batch.length;
             }
 
-            let damaged = || LogError::Damaged { file: name.clone(), offset: end };
-            self.replay_records(&batch, end, &mut highest).ok_or_else(damaged)?;
-            previous = Some(PreviousBatch { counter: batch.counter, tag: batch.tag, is_seal });
+            self.replay_records(&batch, end, &mut highest_index)
+                .ok_or_else(|| LogError::Damaged { file: name.clone(), offset: end })?;
             end += batch.length;
+
+            match segment.read_next_batch(end, &batch)? {
+                NextBatch::Batch(next) => batch = next,
+                NextBatch::End { is_absent } => break is_absent,
+            }
         };
 
-        if let Some(previous) = previous.filter(|_| is_newest) {
-            // Any data after a seal record is left over from before the file was reused.
-            let is_clean_end = is_absent || previous.is_seal;
-            self.stop = Some(classify_end(&mut segment, end, previous.counter, is_clean_end)?);
-        }
+        // The end of an older segment is checked against the next one's opening record instead.
         if is_newest {
-            let (offset, length) = last_span;
-            let bytes = segment.window.read_at(offset, length);
+            // Any data after a seal record is left over from before the file was reused.
+            let is_clean_end = is_absent || is_seal(&batch);
+            self.stop = Some(classify_end(&mut segment, end, batch.counter, is_clean_end)?);
+
+            let bytes = segment.window.read_at(last_span.start, last_span.len());
             let bytes = bytes.map_err(|source| io_error("reading", &name, source))?.to_vec();
-            self.tail.unused = (offset == SEGMENT_HEAD).then_some(segment.opening);
-            let offset = u64::try_from(offset).expect("sizes fit in 64 bits");
-            self.last_batch = LastBatch { offset, bytes };
+            self.last_batch = LastBatch { offset: saturate(last_span.start), bytes };
+            self.tail.unused = (last_span.start == SEGMENT_HEAD).then_some(segment.opening);
         }
 
-        self.tail.index.set_final_size(u64::try_from(end).expect("sizes fit in 64 bits"));
-        self.tail.last_number = segment.number;
-        self.tail.segments.push((segment.number, highest));
+        self.tail.index.set_final_size(saturate(end));
+        self.tail.last_number = number;
+        self.tail.segments.push((number, highest_index));
         self.end = end;
         Ok(())
     }
@@ -431,15 +415,7 @@ impl<'a> Replay<'a> {
     fn replay_record(&mut self, record: Record, offset: usize, highest: &mut u64) -> Option<()> {
         match record {
             Record::Entry(position, payload) => {
-                let next = self.last.map_or(0, |last| last.saturating_add(1));
-                // A gap is allowed after a snapshot is installed, because the log then resumes
-                // right after the snapshot's last index.
-                let follows_snapshot = self.last_entry.is_none()
-                    && self
-                        .recovered
-                        .purged
-                        .is_some_and(|purged| purged.index.checked_add(1) == Some(position.index));
-                if position.index != next && !follows_snapshot {
+                if !self.is_next_index(position.index) {
                     return None;
                 }
                 *highest = (*highest).max(position.index);
@@ -453,6 +429,7 @@ impl<'a> Replay<'a> {
                 self.drop_cached(|index| after.is_none_or(|after| index > after));
                 self.last_removed = self.last_removed.min(after);
                 self.last = self.last.min(after);
+                // If the first entry was truncated too, no entry is left.
                 self.last_entry =
                     self.last_entry.min(after).filter(|_| self.recovered.first <= after);
                 self.recovered.first = self.recovered.first.filter(|_| self.last_entry.is_some());
@@ -469,6 +446,14 @@ impl<'a> Replay<'a> {
             Record::Open(_) | Record::Seal => {}
         }
         Some(())
+    }
+
+    /// Returns whether an entry with this index may come next. A gap is allowed after a snapshot is
+    /// installed, because the log then resumes right after the snapshot's last index.
+    fn is_next_index(&self, index: u64) -> bool {
+        let after_purged = self.recovered.purged.and_then(|purged| purged.index.checked_add(1));
+        let follows_snapshot = self.last_entry.is_none() && after_purged == Some(index);
+        follows_snapshot || index == self.last.map_or(0, |last| last.saturating_add(1))
     }
 
     /// Keeps an entry in memory, evicting older ones beyond the size limit.
@@ -488,6 +473,8 @@ impl<'a> Replay<'a> {
         self.kept_bytes = self.recovered.entries.iter().map(|(_, payload)| payload.len()).sum();
     }
 
+    /// Fails if the log is damaged or incomplete. `released` is the last segment before a gap in
+    /// the numbering, if there is one.
     fn finish(mut self, released: Option<u64>) -> Result<(Recovered, Tail), LogError> {
         let file = || segment_name(self.tail.last_number);
         match self.stop {

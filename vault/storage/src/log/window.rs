@@ -2,6 +2,8 @@
 
 use std::io;
 
+use coffer_core::number::saturate;
+
 use super::format::{BATCH_HEAD, Batch, FormatError, SegmentKey, batch_length, parse_batch};
 use crate::dir::Dir;
 
@@ -41,7 +43,7 @@ impl<'a> Window<'a> {
             offset >= self.start && offset - self.start + count <= self.bytes.len() && count > 0;
         if !is_buffered && count > 0 {
             self.bytes = vec![0; count.max(self.chunk).min(rest)];
-            let n = self.dir.read_at(self.name, as_u64(offset), &mut self.bytes)?;
+            let n = self.dir.read_at(self.name, saturate::<u64>(offset), &mut self.bytes)?;
             self.bytes.truncate(n);
             self.start = offset;
         }
@@ -58,8 +60,4 @@ impl<'a> Window<'a> {
         let length = batch_length(self.read_at(offset, BATCH_HEAD)?);
         Ok(parse_batch(key, self.read_at(offset, length)?))
     }
-}
-
-fn as_u64(bytes: usize) -> u64 {
-    u64::try_from(bytes).expect("sizes fit in 64 bits")
 }

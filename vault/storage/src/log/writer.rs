@@ -10,12 +10,13 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use coffer_core::number::saturate;
 #[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_os::simulation;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::error::LogError;
+use super::error::{LogError, io_error};
 use super::format::{
     BATCH_ALIGN, SEGMENT_HEAD, SPARE, SegmentHead, SegmentKey, encode_segment, finish_batch,
     segment_name, start_batch,
@@ -96,6 +97,7 @@ pub(super) struct WriterSetup {
 }
 
 impl LogWriter {
+    /// Continues a recovered log in a new segment, and starts the writer thread.
     pub(super) fn start(setup: WriterSetup) -> Result<Self, LogError> {
         let WriterSetup { dir, key, options, entropy, fault, tail, mark, pulse } = setup;
         let reader = LogReader::new(Arc::clone(&dir), key.clone(), tail.index.clone());
@@ -141,22 +143,10 @@ impl LogWriter {
         }
 
         let (queue, submissions) = mpsc::channel();
-        let spawned = std::thread::Builder::new().name("log".into()).spawn(move || {
-            let result = writer.run(&submissions);
-            writer.wait_for_spare();
-            let Err(error) = result else { return };
-
-            fault(error);
-            // Fail all pending and future submissions until the log is dropped.
-            for submission in submissions {
-                submission.refuse();
-            }
-        });
-        let thread = spawned.map_err(|source| LogError::Io {
-            call: "starting the writer for",
-            file: "log".into(),
-            source,
-        })?;
+        let thread = std::thread::Builder::new()
+            .name("log".into())
+            .spawn(move || writer.run_until_dropped(submissions, fault))
+            .map_err(|source| io_error("starting the writer for", "log", source))?;
 
         let queue = Some(Queue::Thread(queue));
         Ok(Self { queue, reader, pulse, segments: count, renewal, thread: Some(thread) })
@@ -263,6 +253,20 @@ struct Writer {
 }
 
 impl Writer {
+    /// Writes submissions until a fault, and then fails all further ones until the log is dropped.
+    fn run_until_dropped(
+        mut self,
+        submissions: Receiver<Submission>,
+        on_fault: impl FnOnce(Fault),
+    ) {
+        let result = self.run(&submissions);
+        self.wait_for_spare();
+        if let Err(fault) = result {
+            on_fault(fault);
+            submissions.into_iter().for_each(Submission::refuse);
+        }
+    }
+
     fn run(&mut self, submissions: &Receiver<Submission>) -> Result<(), Fault> {
         loop {
             let first = match submissions.recv_timeout(IDLE) {
@@ -364,7 +368,7 @@ impl Writer {
             Record::Entry(position, _) => {
                 self.state.last = Some(position.index);
                 let current = self.current.as_ref().expect("there is a segment after start");
-                self.index.record_entry(position.index, as_usize(current.offset));
+                self.index.record_entry(position.index, saturate(current.offset));
                 if let Some((_, highest)) = self.segments.back_mut() {
                     *highest = (*highest).max(position.index);
                 }
@@ -386,10 +390,11 @@ impl Writer {
     /// Starts a new segment if the buffer does not fit in the current one. Call this before the
     /// records update the state, because the opening record must not include their effects.
     fn ensure_capacity(&mut self) -> Result<(), Fault> {
-        let length = as_u64(self.buffer.len().next_multiple_of(BATCH_ALIGN));
+        let length = saturate::<u64>(self.buffer.len().next_multiple_of(BATCH_ALIGN));
         let current = self.current.as_ref().expect("there is a segment after start");
         // Reserve one block, so that a seal record still fits after the segment's last batch.
-        let is_full = current.offset + length + as_u64(BATCH_ALIGN) > self.options.segment_bytes;
+        let is_full =
+            current.offset + length + saturate::<u64>(BATCH_ALIGN) > self.options.segment_bytes;
         let is_renewed = self.renewal.0.swap(false, Ordering::Acquire);
         if is_full || is_renewed {
             let batch = std::mem::take(&mut self.buffer);
@@ -416,7 +421,7 @@ impl Writer {
         let flushed = if planted::on(Bug::FlushErrorIgnored) { Ok(()) } else { flushed };
         flushed.map_err(|source| fault("flushing", &current.name, source))?;
         self.pulse.flushes().record(started_at.elapsed());
-        current.offset += as_u64(self.buffer.len());
+        current.offset += saturate::<u64>(self.buffer.len());
         (current.last_counter, current.tag) = (current.counter, tag);
         current.is_sealed = false;
         Ok(())
@@ -427,7 +432,7 @@ impl Writer {
     /// batch overwrites the seal instead of chaining to it, so a lost seal leaves no gap.
     fn seal_when_idle(&mut self) -> Result<(), Fault> {
         let current = self.current.as_mut().expect("there is a segment after start");
-        let has_space = current.offset + as_u64(BATCH_ALIGN) <= self.options.segment_bytes;
+        let has_space = current.offset + saturate::<u64>(BATCH_ALIGN) <= self.options.segment_bytes;
         if current.is_sealed || !has_space {
             return Ok(());
         }
@@ -459,8 +464,7 @@ impl Writer {
         let tag = finish_batch(&key, 1, &self.state.previous_tag, &mut self.buffer);
         bytes.extend_from_slice(&self.buffer);
 
-        let file =
-            self.dir.open(&temp_name).map_err(|source| fault("opening", &temp_name, source))?;
+        let file = self.open_file(&temp_name)?;
         file.write_at(0, &bytes).map_err(|source| fault("writing", &temp_name, source))?;
         file.flush().map_err(|source| fault("flushing", &temp_name, source))?;
         let renamed = self.dir.rename(&temp_name, &name).and_then(|()| self.dir.flush());
@@ -470,26 +474,34 @@ impl Writer {
         let marked = self.mark.set(&self.key, number, (self.entropy)());
         marked.map_err(|source| fault("updating", self.mark.name(), source))?;
 
-        let offset = as_u64(SEGMENT_HEAD + self.buffer.len());
+        let offset = saturate::<u64>(SEGMENT_HEAD + self.buffer.len());
         self.index.start_segment(number, salt, generation, self.options.segment_bytes);
         self.segments.push_back((number, 0));
         self.count.store(self.segments.len(), Ordering::Relaxed);
 
-        let counter = 1;
-        let last_counter = 1;
-        let is_sealed = true;
-        let current = Segment { file, name, key, offset, counter, last_counter, tag, is_sealed };
-        self.current = Some(current);
+        // The opening record has used counter 1. It needs no seal, because it can never be torn.
+        self.current = Some(Segment {
+            file,
+            name,
+            key,
+            offset,
+            counter: 1,
+            last_counter: 1,
+            tag,
+            is_sealed: true,
+        });
         Ok(())
+    }
+
+    fn open_file(&self, name: &str) -> Result<Arc<dyn StoredFile>, Fault> {
+        self.dir.open(name).map_err(|source| fault("opening", name, source))
     }
 
     /// Frees unused space in old segments, so that each restart does not cost a full segment.
     fn free_unused_space(&self) -> Result<(), Fault> {
         let sizes = self.index.sizes();
         for (number, bytes) in sizes.iter().take(sizes.len().saturating_sub(1)) {
-            let name = segment_name(*number);
-            let file = self.dir.open(&name).map_err(|source| fault("opening", &name, source))?;
-            file.free_after(*bytes);
+            self.open_file(&segment_name(*number))?.free_after(*bytes);
         }
         Ok(())
     }
@@ -499,10 +511,8 @@ impl Writer {
         if self.key.disk_key.newest() == 0 {
             return Ok(());
         }
-        for spare_name in self.free.drain(..) {
-            self.dir
-                .remove(&spare_name)
-                .map_err(|source| fault("removing", &spare_name, source))?;
+        for name in self.free.drain(..) {
+            self.dir.remove(&name).map_err(|source| fault("removing", &name, source))?;
         }
         self.dir.flush().map_err(|source| fault("flushing", "log", source))
     }
@@ -512,12 +522,8 @@ impl Writer {
         if let Some(spare_name) = self.free.pop_front() {
             // Extend the file to full size, since it may be incomplete or use a smaller segment
             // size.
-            let end = self.options.segment_bytes.saturating_sub(as_u64(BATCH_ALIGN));
-            let file = self
-                .dir
-                .open(&spare_name)
-                .map_err(|source| fault("opening", &spare_name, source))?;
-            let written = file.write_at(end, &[0; BATCH_ALIGN]);
+            let end = self.options.segment_bytes.saturating_sub(saturate::<u64>(BATCH_ALIGN));
+            let written = self.open_file(&spare_name)?.write_at(end, &[0; BATCH_ALIGN]);
             written.map_err(|source| fault("zeroing", &spare_name, source))?;
             return Ok(spare_name);
         }
@@ -554,12 +560,11 @@ impl Writer {
     /// Recycles or removes the segments whose entries have all been purged.
     fn release_purged(&mut self) -> Result<(), Fault> {
         let Some(purged) = self.state.purged else { return Ok(()) };
-        while self.segments.len() > 1 {
-            let Some((number, highest)) = self.segments.front().copied() else { break };
-            if highest > purged.index {
-                break;
-            }
-
+        // The last segment is the current one, which always stays.
+        while self.segments.len() > 1
+            && let Some(&(number, highest_index)) = self.segments.front()
+            && highest_index <= purged.index
+        {
             let name = segment_name(number);
             // Do not reuse a segment that uses an older disk key or dates from an earlier run. In
             // the second case, its unused space was freed and would have to be allocated again on
@@ -599,14 +604,13 @@ fn create_zeroed_file(
     let zeros = vec![0; ZERO_CHUNK];
     let mut offset = 0;
     while offset < bytes {
-        let length =
-            usize::try_from(bytes - offset).map_or(ZERO_CHUNK, |rest| rest.min(ZERO_CHUNK));
+        let length = ZERO_CHUNK.min(saturate(bytes - offset));
         let written = file.write_at(offset, &zeros[..length]);
         written.map_err(|source| fault("zeroing", &name, source))?;
-        offset += as_u64(length);
+        offset += saturate::<u64>(length);
         if let Some(pace) = &mut pace {
             file.flush().map_err(|source| fault("zeroing", &name, source))?;
-            pace.throttle(as_u64(length));
+            pace.throttle(saturate::<u64>(length));
         }
     }
     Ok(name)
@@ -614,12 +618,4 @@ fn create_zeroed_file(
 
 fn fault(call: &'static str, file: &str, source: io::Error) -> Fault {
     Fault { call, file: file.to_owned(), source }
-}
-
-fn as_usize(bytes: u64) -> usize {
-    usize::try_from(bytes).expect("a segment fits in memory")
-}
-
-fn as_u64(bytes: usize) -> u64 {
-    u64::try_from(bytes).expect("sizes fit in 64 bits")
 }
