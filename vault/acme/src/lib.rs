@@ -49,6 +49,7 @@ pub async fn serve(calls: GrpcService, origin: Option<String>, request: Request)
     ([(LINK, index.as_str()), (CACHE_CONTROL, "no-store")], response).into_response()
 }
 
+/// Serves the resources that need no signature, and passes every other POST to the manager.
 #[expect(clippy::result_large_err, reason = "a response is as large as a problem")]
 async fn route(
     client: &mut AcmeClient<GrpcService>,

@@ -51,6 +51,7 @@ impl Problem {
 
 impl From<Status> for Problem {
     fn from(error: Status) -> Self {
+        // Only the ACME service attaches a problem. Other errors are classified by their code.
         let details = v1::AcmeProblem::decode(error.details()).unwrap_or_default();
         let (kind, status) = match error.code() {
             _ if !details.kind.is_empty() => {
@@ -62,6 +63,7 @@ impl From<Status> for Problem {
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => ("serverInternal", 503),
             _ => ("serverInternal", 500),
         };
+
         let subproblems = details.subproblems.into_iter().map(|subproblem| Self {
             identifier: subproblem.identifier.map(|name| Box::new(name.into())),
             ..Self::new(&subproblem.kind, status, &subproblem.detail)

@@ -161,6 +161,7 @@ impl Key {
 
     /// Returns a reader that decrypts the file.
     pub fn open<R: Read>(self, file: R) -> Result<impl Read, UnlockError> {
+        // Limit the header, which is read into memory, but not the encrypted data after it.
         let remaining = Rc::new(Cell::new(START_BYTES_MAX));
         let file = BufReader::new(LimitedReader { file, left: Rc::clone(&remaining) });
         let decryptor = Decryptor::new_buffered(file).map_err(|error| unlock_error(&error))?;

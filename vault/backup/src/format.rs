@@ -210,6 +210,8 @@ impl<R: Read> Reader<R> {
                 Ok(Some(bytes))
             }
             END => {
+                // The end part holds the number of records, and the size and digest of all that
+                // precedes it.
                 let is_valid = bytes.len() == END_BYTES
                     && u64::from_le_bytes(array(&bytes, 0)) == self.records
                     && u64::from_le_bytes(array(&bytes, 8)) == offset
@@ -218,12 +220,11 @@ impl<R: Read> Reader<R> {
                     let reason = "the end marker does not match the preceding data";
                     return Err(FormatError::Content { offset, reason });
                 }
+
                 let offset = self.bytes;
                 if self.read_bytes(1, &mut Zeroizing::new(Vec::new()))? {
-                    return Err(FormatError::Content {
-                        offset,
-                        reason: "unexpected data after the end marker",
-                    });
+                    let reason = "unexpected data after the end marker";
+                    return Err(FormatError::Content { offset, reason });
                 }
                 Ok(None)
             }

@@ -43,11 +43,10 @@ pub fn verify(file: impl Read, key: Key) -> Result<(Header, usize), VerifyError>
         let invalid = |reason| FormatError::Content { offset, reason };
         let Some(bytes) = reader.read_record()? else { return Ok((header, values)) };
 
-        let record = bound::decode_stored::<stored::SnapshotRecord>(bytes.as_slice())
-            .ok()
-            .and_then(|record| record.record);
-        let record =
-            record.ok_or_else(|| invalid("invalid record, or one from a newer version"))?;
+        let decoded = bound::decode_stored::<stored::SnapshotRecord>(bytes.as_slice());
+        let Ok(stored::SnapshotRecord { record: Some(record) }) = decoded else {
+            return Err(invalid("invalid record, or one from a newer version").into());
+        };
 
         if let Record::Value(object)
         | Record::DeletedSecret(stored::DeletedSecret { secret: Some(object), .. }) = record

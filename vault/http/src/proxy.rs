@@ -63,15 +63,11 @@ impl Proxy {
         let Ok(target) = format!("https://{}", authority(host, 443)).parse::<Uri>() else {
             return Ok(None);
         };
-        let exceptions = exceptions.replace("*.", ".");
+
         // Ask with a valid proxy first, because the matcher also returns nothing for an invalid one.
-        if Matcher::builder()
-            .https("proxy")
-            .no(exceptions)
-            .build_lossy()
-            .intercept(&target)
-            .is_none()
-        {
+        let matcher = Matcher::builder().https("proxy").no(exceptions.replace("*.", "."));
+        let is_exempt = matcher.build_lossy().intercept(&target).is_none();
+        if is_exempt {
             return Ok(None);
         }
 
@@ -128,7 +124,7 @@ impl Proxy {
                 let upgraded = hyper::upgrade::on(response).await.map_err(|_| invalid())?;
                 let parts = upgraded.downcast::<TokioIo<S>>().map_err(|_| invalid())?;
                 // A TLS server sends nothing before the client's hello.
-                parts.read_buf.is_empty().then(|| parts.io.into_inner()).ok_or_else(invalid)
+                if parts.read_buf.is_empty() { Ok(parts.io.into_inner()) } else { Err(invalid()) }
             }
             // tinyproxy responds to a wrong password with the second status.
             StatusCode::PROXY_AUTHENTICATION_REQUIRED | StatusCode::UNAUTHORIZED => {

@@ -122,10 +122,11 @@ impl UnixClient {
         }
 
         let error_body = read(response.into_body()).await?;
-        let message = serde_json::from_slice::<Value>(&error_body).ok();
-        let message =
-            message.as_ref().and_then(|message| message["message"].as_str().map(str::to_owned));
-        let text = message.unwrap_or_else(|| format!("the server responded with {status}"));
+        let error: Value = serde_json::from_slice(&error_body).unwrap_or_default();
+        let text = match error["message"].as_str() {
+            Some(message) => message.to_owned(),
+            None => format!("the server responded with {status}"),
+        };
         Err(LocalError::Refused { status, text })
     }
 

@@ -48,6 +48,7 @@ pub fn harden() -> Hardening {
         source: if is_locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
     };
 
+    // A step that succeeded has the error code 0.
     let steps = [core_dumps, dumpable, lock].into_iter();
     let failed = steps.filter(|step| step.source.raw_os_error() != Some(0));
     Hardening { shortfalls: failed.collect() }

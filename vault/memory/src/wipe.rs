@@ -31,6 +31,7 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
     let head = block.align_offset(page_size).min(size);
     let pages = (size - head) / page_size;
 
+    // Always wipe the partial pages at both ends.
     // SAFETY: `head` is at most `size`.
     unsafe { libc::explicit_bzero(block.cast(), head) };
     let tail = head + pages * page_size;
@@ -49,7 +50,9 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
         let status =
             unsafe { libc::mincore(start.cast(), count * page_size, residency.as_mut_ptr()) };
         for (index, flags) in residency.iter().take(count).enumerate() {
-            if status != 0 || flags & 1 == 1 {
+            // If the kernel could not tell, wipe every page.
+            let may_be_resident = status != 0 || flags & 1 == 1;
+            if may_be_resident {
                 // SAFETY: this is one of the pages in the range above.
                 let page = unsafe { start.add(index * page_size) };
                 // SAFETY: as above.

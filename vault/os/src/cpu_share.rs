@@ -176,17 +176,14 @@ impl CpuShare {
         } else {
             thread_cpu_time().saturating_sub(cpu_before)
         };
-        let is_long = cpu >= LONG_STEP;
 
         let mut account = self.account.lock();
         account.running -= 1;
         account.paid_at += step_cost(elapsed, cpu, Arc::strong_count(&self.account)) / self.threads;
 
         // A single-threaded runtime cannot move its work to another thread.
-        if is_long
-            && !account.is_slow
-            && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
-        {
+        let is_newly_slow = cpu >= LONG_STEP && !account.is_slow;
+        if is_newly_slow && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
             account.is_slow = true;
             // Clear the flag later. The task also keeps the account alive while the caller has no
             // call in progress.
