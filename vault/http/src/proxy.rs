@@ -52,6 +52,7 @@ impl Proxy {
         Self::choose(&setting, &variable(["NO_PROXY", "no_proxy"]), host)
     }
 
+    /// Returns the proxy in `setting`, unless `host` is local or among the `exceptions`.
     fn choose(setting: &str, exceptions: &str, host: &str) -> Result<Option<Self>, ProxyError> {
         let is_loopback = host.eq_ignore_ascii_case("localhost")
             || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());

@@ -194,6 +194,7 @@ impl Pages {
         self.map_len - 2 * page_bytes()
     }
 
+    /// Makes the body writable, hides it from core dumps and child processes, and tries to lock it.
     fn make_accessible(&mut self) -> io::Result<()> {
         let start = self.bytes.as_ptr().cast();
         let body_len = self.body_len();

@@ -47,6 +47,7 @@ struct AgentCheck<'a> {
     kind: &'a str,
 }
 
+/// Serves a path below `/v1/agent/`.
 pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
     let mut client = RegistrationsClient::new(request.channel.clone());
     // An ID may contain slashes.
@@ -83,10 +84,8 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             {
                 mark_unchecked(&mut client, &id).await?;
             }
-            return Err(Failure::unsupported(
-                "separate checks",
-                "register them with their service",
-            ));
+            let hint = "register them with their service";
+            return Err(Failure::unsupported("separate checks", hint));
         }
         ["maintenance"] | ["service", "maintenance", _] => {
             return Err(Failure::unsupported("maintenance mode", "fail a check, or deregister"));
@@ -124,7 +123,7 @@ async fn mark_unchecked(
         ..InstanceCheck::default()
     });
 
-    // The instance may be at one of its limits.
+    // If the instance is at one of its limits and cannot take the check, remove it instead.
     if client.register(instance).await.is_err() {
         client.deregister(v1::DeregisterRequest { id: id.to_owned(), node: None }).await?;
     }

@@ -17,6 +17,7 @@ use crate::failure::Failure;
 use crate::request::ApiRequest;
 use crate::{Channel, DATACENTER, response};
 
+/// Serves the read-only paths `catalog/...` and `health/...`.
 pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
     request.require(&Method::GET)?;
     let unfiltered_query = request.read_call(CatalogRequest { blocking: request.blocking()? });
@@ -44,12 +45,9 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             let mut services = BTreeMap::new();
             for (index, instance) in catalog.instances.iter().enumerate() {
                 // Teams on one host may use the same ID. No ID contains a tab.
-                let is_taken = services.contains_key(&instance.id);
-                let key = if is_taken {
-                    format!("{}\t{index}", instance.id)
-                } else {
-                    instance.id.clone()
-                };
+                let id = &instance.id;
+                let key =
+                    if services.contains_key(id) { format!("{id}\t{index}") } else { id.clone() };
                 services.insert(key, shapes::service(instance));
             }
             let node = catalog.nodes.first().map(shapes::node);

@@ -62,6 +62,8 @@ pub fn respond(
         Ok(records) => (OptRcode::NOERROR, records),
         Err(code) => (code, Vec::new()),
     };
+
+    // Sorting by a hash shuffles the records, and also puts duplicates next to each other.
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     records.sort_by_cached_key(|record| hasher.hash_one((seed, *record)));
     records.dedup();
@@ -69,6 +71,7 @@ pub fn respond(
     let mut buffer = Array::new();
     let mut builder = MessageBuilder::from_target(StaticCompressor::new(&mut buffer)).ok()?;
     builder.set_push_limit(max_response_len(transport, edns.as_ref()));
+
     let header = builder.header_mut();
     header.set_id(message.header().id());
     header.set_qr(true);
@@ -76,11 +79,14 @@ pub fn respond(
     header.set_rd(message.header().rd());
     header.set_aa([OptRcode::NOERROR, OptRcode::NXDOMAIN].contains(&code));
     header.set_rcode(code.rcode());
+
     let mut builder = match query {
         Some(query) => write_sections(builder, &query, &records).ok()?,
         None => builder.additional(),
     };
+
     if let Some(edns) = edns {
+        // `max_response_len` has left room for this record.
         builder.clear_push_limit();
         let pushed = builder.opt(|opt| {
             opt.set_udp_payload_size(saturate::<u16>(QUERY_BYTES_MAX));
@@ -105,6 +111,7 @@ fn parse(message: &Message<[u8]>) -> Result<Query<'_>, OptRcode> {
     }
 }
 
+/// Returns the records that answer a query. Anything outside the `consul` zone is refused.
 fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, OptRcode> {
     let kind = query.qtype();
     let labels = query.qname().iter().filter(|label| !label.is_root());
@@ -155,11 +162,14 @@ fn write_sections<'a>(
     question.push(query)?;
 
     let mut answer = question.answer();
-    if records.iter().any(|record| push(&mut answer, query.qname(), *record).is_err()) {
-        answer.header_mut().set_tc(true);
-        return Ok(answer.additional());
+    for record in records {
+        if push(&mut answer, query.qname(), *record).is_err() {
+            answer.header_mut().set_tc(true);
+            return Ok(answer.additional());
+        }
     }
 
+    // The SOA record tells resolvers how long to cache a negative answer (RFC 2308).
     let mut authority = answer.authority();
     if records.is_empty() && authority.header().aa() {
         push(&mut authority, &name("consul"), Record::Soa)?;

@@ -24,8 +24,10 @@ const SELECTORS: [&str; 10] = [
 /// Rejects unimplemented endpoints. `path` is relative to `/v1/`.
 pub(crate) fn refuse_path(path: &str) -> Result<(), Failure> {
     let mut parts = path.split('/');
-    let (feature, hint) = match (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
-    {
+    let api = parts.next().unwrap_or_default();
+    let endpoint = parts.next().unwrap_or_default();
+
+    let (feature, hint) = match (api, endpoint) {
         ("session", _) => ("sessions and locks", LOCK_HINT),
         ("txn", _) => ("transactions (txn)", "write one key at a time, with ?cas="),
         ("acl", _) | ("agent", "token") => ("Consul's ACL API", "use 'coffer access'"),

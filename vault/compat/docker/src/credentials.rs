@@ -79,9 +79,7 @@ pub(crate) async fn store(
         let version = v1::NewVersion {
             reference: existing.id.clone(),
             value: auth_json,
-            expected: 0,
-            is_object: false,
-            expires: None,
+            ..Default::default()
         };
         let request = v1::RotateSecretsRequest {
             versions: vec![version],
@@ -96,13 +94,7 @@ pub(crate) async fn store(
             labels: [(REGISTRY_AUTH_OF.to_owned(), service.to_owned())].into(),
             ..v1::SecretSpec::default()
         };
-        let value = v1::NewValue {
-            spec: Some(spec),
-            value: auth_json,
-            version_limit: 0,
-            is_object: false,
-            expiry: None,
-        };
+        let value = v1::NewValue { spec: Some(spec), value: auth_json, ..Default::default() };
         let request = v1::CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         let response = rpc(calls::secrets(&backend.calls).create(request)).await?;
         response.ids.into_iter().next().unwrap_or_default()

@@ -101,28 +101,31 @@ impl HttpError {
             message = message.replace(ours, swarms);
         }
 
-        let (name, code) = match status.code() {
-            // Swarm has no specific code for this error.
+        // Swarm has no specific code for a missing leader.
+        let grpc_code = match status.code() {
             Code::Unavailable if ErrorReason::of(status) == Some(ErrorReason::NoLeader) => {
-                ("Unknown", StatusCode::INTERNAL_SERVER_ERROR)
+                Code::Unknown
             }
-            Code::Ok => ("OK", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::Cancelled => ("Canceled", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::Unknown => ("Unknown", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::InvalidArgument => ("InvalidArgument", StatusCode::BAD_REQUEST),
-            Code::DeadlineExceeded => ("DeadlineExceeded", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::NotFound => ("NotFound", StatusCode::NOT_FOUND),
-            Code::AlreadyExists => ("AlreadyExists", StatusCode::CONFLICT),
-            Code::PermissionDenied => ("PermissionDenied", StatusCode::FORBIDDEN),
-            Code::ResourceExhausted => ("ResourceExhausted", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::FailedPrecondition => ("FailedPrecondition", StatusCode::BAD_REQUEST),
-            Code::Aborted => ("Aborted", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::OutOfRange => ("OutOfRange", StatusCode::BAD_REQUEST),
-            Code::Unimplemented => ("Unimplemented", StatusCode::NOT_IMPLEMENTED),
-            Code::Internal => ("Internal", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::Unavailable => ("Unavailable", StatusCode::SERVICE_UNAVAILABLE),
-            Code::DataLoss => ("DataLoss", StatusCode::INTERNAL_SERVER_ERROR),
-            Code::Unauthenticated => ("Unauthenticated", StatusCode::UNAUTHORIZED),
+            other => other,
+        };
+
+        // Go spells two of the names differently.
+        let name = match grpc_code {
+            Code::Ok => "OK".to_owned(),
+            Code::Cancelled => "Canceled".to_owned(),
+            other => format!("{other:?}"),
+        };
+        let code = match grpc_code {
+            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+                StatusCode::BAD_REQUEST
+            }
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::AlreadyExists => StatusCode::CONFLICT,
+            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(code, format!("rpc error: code = {name}{DESC}{message}"))
     }

@@ -107,6 +107,7 @@ pub(crate) async fn info(backend: &Backend) -> HttpResult {
     ok(&info)
 }
 
+/// Returns the `Swarm` section of `/info`. A failure is reported in its `Error` field.
 async fn swarm_info(backend: &Backend) -> Value {
     let status = swarm::status(backend).await;
     let (state, is_manager) = node_state(status.as_ref());
@@ -130,9 +131,10 @@ async fn swarm_info(backend: &Backend) -> Value {
     let local = status.managers.iter().find(|manager| manager.node_id == status.node_id);
     let host = local.and_then(|local| local.addr.rsplit_once(':')).map_or("", |(host, _)| host);
     info["NodeAddr"] = host.into();
-    let to_json =
-        |manager: &v1::ManagerState| json!({ "NodeID": manager.node_id, "Addr": manager.addr });
-    info["RemoteManagers"] = status.managers.iter().map(to_json).collect();
+    let managers = status.managers.iter();
+    info["RemoteManagers"] = managers
+        .map(|manager| json!({ "NodeID": manager.node_id, "Addr": manager.addr }))
+        .collect();
 
     // Both calls need a quorum. If there is none, still report what this node knows locally.
     match (nodes::fetch_all(backend).await, swarm::cluster_json(backend).await) {

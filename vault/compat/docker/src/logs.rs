@@ -20,6 +20,10 @@ use crate::{Backend, nodes, services, tasks, time};
 /// The first API version in which multiplexed streams have their own content type.
 const MULTIPLEXED_SINCE: u32 = 42;
 
+// Docker's numbers for the streams.
+const STDOUT: u8 = 1;
+const STDERR: u8 = 2;
+
 /// The client's options for selecting and formatting log lines.
 struct LogOptions {
     /// The selected streams: 1 for standard output, 2 for standard error.
@@ -58,6 +62,7 @@ pub(crate) async fn task_logs(
     follow(backend, task.service_id, is_raw, Some(task.id), query, version).await
 }
 
+/// Streams the logs of a service, or of one `task`. `is_raw` turns off multiplexing.
 async fn follow(
     backend: &Backend,
     service: String,
@@ -66,20 +71,20 @@ async fn follow(
     query: &Query,
     version: u32,
 ) -> HttpResult {
-    let streams = [("stdout", 1), ("stderr", 2)].into_iter();
-    let streams: Vec<u8> =
-        streams.filter(|(name, _)| query.flag(name)).map(|(_, number)| number).collect();
+    let mut streams = Vec::new();
+    for (name, number) in [("stdout", STDOUT), ("stderr", STDERR)] {
+        if query.flag(name) {
+            streams.push(number);
+        }
+    }
     if streams.is_empty() {
         return Err(HttpError::bad_request("Bad parameters: you must choose at least one stream"));
     }
 
     let tail = match query.text("tail") {
         "" | "all" => None,
-        lines => Some(
-            lines
-                .parse()
-                .map_err(|_| HttpError::bad_request("invalid tail: expected a number or 'all'"))?,
-        ),
+        lines if let Ok(count) = lines.parse() => Some(count),
+        _ => return Err(HttpError::bad_request("invalid tail: expected a number or 'all'")),
     };
     let request = v1::LogsRequest {
         reference: service.clone(),
@@ -114,10 +119,11 @@ async fn follow(
 }
 
 impl LogOptions {
+    /// Formats a line as Docker does. Returns `None` if the client did not ask for it.
     fn frame(&self, line: &v1::LogsChunk) -> Option<Vec<u8>> {
         let stream = match line.stream() {
-            v1::LogStream::Stderr => 2,
-            v1::LogStream::Stdout | v1::LogStream::Unknown => 1,
+            v1::LogStream::Stderr => STDERR,
+            v1::LogStream::Stdout | v1::LogStream::Unknown => STDOUT,
         };
         if !self.streams.contains(&stream) {
             return None;
@@ -146,6 +152,7 @@ impl LogOptions {
         if self.is_raw {
             return Some(text);
         }
+        // A multiplexed frame starts with the stream, three zeros and the length.
         let length = saturate::<u32>(text.len()).to_be_bytes();
         Some([&[stream, 0, 0, 0], &length[..], &text].concat())
     }

@@ -112,6 +112,7 @@ async fn list_best_effort(backend: &Backend) -> Result<BTreeMap<String, Network>
     }
 }
 
+/// Returns the swarm networks by name: those that services use, and those that were created.
 async fn fetch_all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
     let mut networks: BTreeMap<String, Network> = BTreeMap::new();
     let mut services = services::stream_all(backend).await?;
@@ -120,32 +121,33 @@ async fn fetch_all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpE
         for Attachment { network: name, .. } in service.spec.task.networks() {
             let network = networks.entry(name.clone()).or_default();
             network.used_by = Some(service.spec.name.to_string());
-            let owner = stack.filter(|stack| name.starts_with(&format!("{stack}_")));
-            network.labels.extend(owner.map(|stack| (STACK.to_owned(), stack.clone())));
+            if let Some(stack) = stack
+                && name.starts_with(&format!("{stack}_"))
+            {
+                network.labels.insert(STACK.to_owned(), stack.clone());
+            }
         }
     }
 
+    // A network that was created outside a stack is recorded as a placeholder config.
     let filters = vec![v1::Filter { key: "label".to_owned(), value: NETWORK_LABEL.to_owned() }];
-    let mut after = Some(String::new());
-    while let Some(from) = after {
-        let request = v1::ListSecretsRequest {
-            after: from,
-            filters: filters.clone(),
-            plain_only: true,
-            ..Default::default()
-        };
-        let page = rpc(calls::configs(&backend.calls).list(request)).await?;
+    let mut request = v1::ListSecretsRequest { filters, plain_only: true, ..Default::default() };
+    loop {
+        let page = rpc(calls::configs(&backend.calls).list(request.clone())).await?;
         for v1::Secret { id, spec, .. } in page.values {
             let v1::SecretSpec { name, mut labels, .. } = spec.unwrap_or_default();
             let Some(name) = name.strip_suffix(CONFIG_SUFFIX) else { continue };
             labels.remove(NETWORK_LABEL);
             let network = networks.entry(name.to_owned()).or_default();
-            (network.labels, network.config) = (labels, Some(id));
+            network.labels = labels;
+            network.config = Some(id);
         }
-        after = Some(page.next).filter(|next| !next.is_empty());
-    }
 
-    Ok(networks)
+        if page.next.is_empty() {
+            return Ok(networks);
+        }
+        request.after = page.next;
+    }
 }
 
 /// Returns the network's name, rejecting any options that a bridge cannot honor.
@@ -198,14 +200,8 @@ async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) ->
             "Placeholder for network {name}. To remove it, run: docker network rm {name}\n"
         );
 
-        let values = vec![v1::NewValue {
-            spec: Some(spec),
-            value: value.into(),
-            version_limit: 0,
-            is_object: false,
-            expiry: None,
-        }];
-        let request = v1::CreateSecretsRequest { values, request_id: Vec::new() };
+        let config = v1::NewValue { spec: Some(spec), value: value.into(), ..Default::default() };
+        let request = v1::CreateSecretsRequest { values: vec![config], request_id: Vec::new() };
         rpc(calls::configs(&backend.calls).create(request)).await?;
     }
 
@@ -239,6 +235,7 @@ fn matches_filters(filters: &KeyValueFilters, name: &str, network: &Network) -> 
         && filters.matches("dangling", |word| ["true", "1"].contains(&word) == is_dangling)
 }
 
+/// Lists the swarm networks and, unless the client asks for a stack's, the engine's own.
 async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> HttpResult {
     let filters = query.parse_filters(FILTERS)?;
     let is_for_stack = query.text("filters").contains(STACK);
@@ -252,16 +249,16 @@ async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> H
         .map(|(name, network)| to_json(&format!("{prefix}{name}"), name, network))
         .collect();
 
-    if let Some(engine) = backend.engine.as_ref().filter(|_| !is_for_stack) {
+    if !is_for_stack && let Some(engine) = &backend.engine {
         if items.is_empty() {
             return engine.forward(request).await;
         }
         let path = request.uri().path_and_query().map_or("/networks", |path| path.as_str());
         let engine_networks = engine.get_json(path).await?;
         // Skip the bridges that back swarm networks, which are already listed.
-        let is_engine_only = |network: &&Value| !network["Labels"][NETWORK_LABEL].is_string();
+        let networks = engine_networks.as_array().into_iter().flatten();
         items.extend(
-            engine_networks.as_array().into_iter().flatten().filter(is_engine_only).cloned(),
+            networks.filter(|network| !network["Labels"][NETWORK_LABEL].is_string()).cloned(),
         );
     }
 

@@ -60,11 +60,10 @@ impl Query {
         let mut filters = Vec::new();
         for (name, values) in object {
             let values: Vec<String> = match values {
-                Value::Object(values) => values
-                    .into_iter()
-                    .filter(|(_, is_set)| *is_set != false)
-                    .map(|pair| pair.0)
-                    .collect(),
+                Value::Object(values) => {
+                    let enabled = values.into_iter().filter(|(_, is_set)| *is_set != false);
+                    enabled.map(|(value, _)| value).collect()
+                }
                 Value::Array(values) => {
                     let texts = values.iter().map(|value| value.as_str().map(str::to_owned));
                     texts.collect::<Option<_>>().ok_or_else(invalid)?

@@ -36,15 +36,16 @@ impl RootChange {
         let external_cas = external_cas(ca_config, signer)?;
 
         if !is_supplied && settings.force_rotate.is_none() {
-            let has_changed = external_cas != root.external;
-            return Ok(
-                has_changed.then_some(Self::SignBy(v1::SignByRequest { external: external_cas }))
-            );
+            if external_cas == root.external {
+                return Ok(None);
+            }
+            return Ok(Some(Self::SignBy(v1::SignByRequest { external: external_cas })));
         }
 
         // Clients send back the external CAs of the old root CA. Drop them if the cluster will hold
         // the new root CA's key, because they do not apply to that CA.
-        let is_for_old_root = external_cas == root.external && (!is_supplied || !key.is_empty());
+        let will_hold_key = !is_supplied || !key.is_empty();
+        let is_for_old_root = will_hold_key && external_cas == root.external;
         Ok(Some(Self::Rotate(v1::RotateRootRequest {
             certificate,
             key: key.into_bytes(),

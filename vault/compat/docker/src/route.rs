@@ -61,6 +61,7 @@ fn split_version_prefix<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a st
     Ok((version, segments.get(1..).unwrap_or_default()))
 }
 
+/// Passes a request to the engine, or to the handler for its method and path.
 async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let uri = request.uri().clone();
     let segments: Vec<&str> = uri.path().trim_start_matches('/').split('/').collect();
@@ -105,19 +106,14 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     };
     let registry_auth = credentials::from_headers(&head.headers)?;
 
+    // A change runs to completion even if the client disconnects.
     let task_backend = backend.clone();
     let (sender, receiver) = oneshot::channel();
     (backend.protect)(Box::pin(async move {
         let _permit = permit;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();
-        let handler = route_write(
-            &task_backend,
-            (method.as_str(), &names),
-            &query,
-            &body,
-            registry_auth,
-            version,
-        );
+        let route = (method.as_str(), names.as_slice());
+        let handler = route_write(&task_backend, route, &query, &body, registry_auth, version);
         // The client may have disconnected.
         sender.send(handler.await).ok();
     }))
@@ -162,6 +158,7 @@ async fn route_read(backend: &Backend, path: &[&str], query: &Query, version: u3
     }
 }
 
+/// Routes requests that change something. `route` is the method and the path.
 async fn route_write(
     backend: &Backend,
     route: (&str, &[&str]),

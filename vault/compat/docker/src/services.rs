@@ -109,14 +109,15 @@ pub(crate) async fn create(
         docker::read(JsonObject::from_value(&named_body)?, None)?;
 
     let name = spec.name.clone();
+    // Credentials that this request stores are removed again if it fails.
     let mut registry = None;
     if let Some(registry_auth) = registry_auth {
         // If the service already exists, this request will fail, so it must not replace that
         // service's credentials.
-        let existing = find(backend, name.as_str()).await.ok();
-        let has_same_name =
-            |existing: Service| existing.spec.name.as_str().eq_ignore_ascii_case(name.as_str());
-        if !existing.is_some_and(has_same_name) {
+        let is_name_taken = find(backend, name.as_str())
+            .await
+            .is_ok_and(|existing| existing.spec.name.as_str().eq_ignore_ascii_case(name.as_str()));
+        if !is_name_taken {
             registry = Some(credentials::store(backend, name.as_str(), registry_auth).await?);
             Arc::make_mut(&mut spec.task).set_registry(registry.clone());
         }
@@ -133,6 +134,7 @@ pub(crate) async fn create(
     created(&json!({ "ID": response.id, "Warnings": warnings_json(warnings) }))
 }
 
+/// Updates a service, or rolls it back if the query says so.
 pub(crate) async fn update(
     backend: &Backend,
     reference: &str,
@@ -171,7 +173,9 @@ pub(crate) async fn update(
         && expected == version_index
     {
         let registry = credentials::store(backend, name.as_str(), registry_auth).await?;
-        new_registry = old_spec.task.registry().is_none().then(|| registry.clone());
+        if old_spec.task.registry().is_none() {
+            new_registry = Some(registry.clone());
+        }
         Arc::make_mut(&mut spec.task).set_registry(Some(registry));
     }
 

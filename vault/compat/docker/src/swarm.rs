@@ -74,11 +74,8 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         force_new_cluster: fields.flag("ForceNewCluster")?,
         autolock: fields.flag("AutoLockManagers")? || encryption.flag("AutoLockManagers")?,
         listen_addr: fields.text("ListenAddr")?,
-        dry_run: false,
-        volumes: false,
-        if_missing: false,
-        availability: None,
         settings: Some(swarm_settings::changed_settings(settings, &swarm_settings::defaults())),
+        ..Default::default()
     };
 
     let mut swarm = calls::cluster(&backend.calls);
@@ -86,6 +83,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
     ok(&response.node_id.into())
 }
 
+/// Joins a swarm, trying each remote address in turn.
 pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
     require_no_swarm(backend).await?;
     let fields = JsonObject::from_value(body)?;
@@ -205,9 +203,9 @@ pub(crate) async fn cluster_json(backend: &Backend) -> Result<Value, HttpError> 
 
     let mut spec = swarm_settings::to_json(&swarm.settings.unwrap_or_default());
     spec["EncryptionConfig"] = json!({ "AutoLockManagers": has_autolock(backend).await });
-    let to_json = |url: &String| json!({ "Protocol": "cfssl", "URL": url });
     if !root.external.is_empty() {
-        spec["CAConfig"]["ExternalCAs"] = root.external.iter().map(to_json).collect();
+        let cas = root.external.iter().map(|url| json!({ "Protocol": "cfssl", "URL": url }));
+        spec["CAConfig"]["ExternalCAs"] = cas.collect();
     }
 
     let created_at = time::rfc3339(swarm.created_at);
@@ -267,13 +265,16 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     }
 
     let mut changes = parse_changes(fields, has_autolock(backend).await, query)?;
-    changes
-        .extend((settings != v1::ClusterSettings::default()).then(|| Change::Set(settings.into())));
+    if settings != v1::ClusterSettings::default() {
+        changes.push(Change::Set(settings.into()));
+    }
 
     // Dry-run every change except the first, so that a rejection cannot leave the update half
     // applied. The first change needs no dry run, because nothing has been applied yet if it is
     // rejected.
-    for change in changes.iter().skip(usize::from(root.is_none())) {
+    let later_changes =
+        if root.is_some() { changes.as_slice() } else { changes.get(1..).unwrap_or_default() };
+    for change in later_changes {
         change.apply(backend, true).await?;
     }
 

@@ -70,14 +70,17 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::ClusterSettings, HttpErr
         "SigningCAKey",
     ])?;
 
-    let labels = spec.has("Labels").then(|| spec.labels("Labels")).transpose()?;
+    let labels = if spec.has("Labels") { Some(spec.labels("Labels")?) } else { None };
+
     // Go clients send 0 for an unset field.
     let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
+    let has_history = orchestration.has(history_field);
     Ok(v1::ClusterSettings {
-        task_history_limit: orchestration
-            .has(history_field)
-            .then(|| orchestration.signed_number(history_field))
-            .transpose()?,
+        task_history_limit: if has_history {
+            Some(orchestration.signed_number(history_field)?)
+        } else {
+            None
+        },
         cert_expiry_secs: expiry_ns.map(|nanos| nanos / SECOND_NS),
         labels: labels.map(|labels| v1::Labels { labels }),
         force_rotate: authority.number("ForceRotate")?.filter(|count| *count != 0),
@@ -120,6 +123,7 @@ pub(crate) fn defaults() -> v1::ClusterSettings {
     }
 }
 
+/// Rejects a spec that changes a setting that Coffer does not let users choose.
 fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
     spec.reject_unknown_fields(&[
         "Name",

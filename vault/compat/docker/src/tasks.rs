@@ -187,6 +187,7 @@ impl TaskFormatter {
         })
     }
 
+    /// Returns a task in the JSON form of Docker's API.
     fn task(&self, task: &v1::Task) -> Value {
         let mut status = json!({
             "Timestamp": time::rfc3339(task.status_at),
@@ -219,11 +220,13 @@ impl TaskFormatter {
         let job = self.services.get(&task.service_id).and_then(|service| service.iteration);
         // Swarm numbers a job's slots from 0 rather than 1, and Docker's client waits for each of
         // those slots.
-        let slot = task.slot.saturating_sub(job.is_some().into());
+        let slot = if job.is_some() { task.slot.saturating_sub(1) } else { task.slot };
         if slot != 0 {
             object["Slot"] = slot.into();
         }
-        if let Some(job) = job.filter(|_| !task.is_outdated) {
+        if let Some(job) = job
+            && !task.is_outdated
+        {
             object["JobIteration"] = json!({ "Index": job });
         }
 

@@ -82,10 +82,8 @@ async fn log_in(request: ApiRequest) -> Result<Response, Failure> {
         (None, Some(role)) => (role, Credential::AccessToken(body.take_or_default("secret_id")?)),
         _ => {
             let hint = "send either \"role\" and \"jwt\", or \"role_id\" and \"secret_id\"";
-            return Err(Failure::unsupported(
-                "logins other than JWT, Kubernetes and AppRole",
-                hint,
-            ));
+            let feature = "logins other than JWT, Kubernetes and AppRole";
+            return Err(Failure::unsupported(feature, hint));
         }
     };
 
@@ -107,14 +105,13 @@ async fn look_up(request: ApiRequest) -> Result<Response, Failure> {
     Ok(Envelope::data(Lookup::of(session.get_ref(), token)).ok())
 }
 
+/// Creates a child token, which has its parent's permissions.
 async fn create(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     let ApiRequest { channel, mut body, .. } = request;
     body.refuse(&["no_parent", "id", "entity_alias", "role_name"], CREATE_HINT)?;
-    body.refuse(
-        &["no_default_policy", "bound_cidrs"],
-        "a child token has its parent's permissions",
-    )?;
+    let hint = "a child token has its parent's permissions";
+    body.refuse(&["no_default_policy", "bound_cidrs"], hint)?;
     body.refuse(&["num_uses", "period"], "set \"ttl\" and \"explicit_max_ttl\" instead")?;
     if !matches!(body.take_or_default::<String>("type")?.as_str(), "" | "service") {
         return Err(Failure::unsupported("batch tokens", "leave out \"type\""));

@@ -44,6 +44,7 @@ pub(crate) async fn read(body: Body, is_public: bool) -> Result<Zeroizing<Vec<u8
 }
 
 impl Scanner {
+    /// Checks the next chunk of a JSON body against the limits on strings and nesting.
     fn scan(&mut self, chunk: &[u8]) -> Result<(), Failure> {
         let exceeds = |limit: usize, unit: &str| {
             Err(Failure::invalid(format!("failed to parse JSON input: more than {limit} {unit}")))
@@ -51,11 +52,13 @@ impl Scanner {
         for &byte in chunk {
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
-                _ if self.is_in_string => {
-                    (self.is_in_string, self.is_escaped) = (byte != b'"', byte == b'\\');
-                }
+                b'\\' if self.is_in_string => self.is_escaped = true,
+                _ if self.is_in_string => self.is_in_string = byte != b'"',
                 b'"' if self.strings == STRINGS_MAX => return exceeds(STRINGS_MAX, "strings"),
-                b'"' => (self.is_in_string, self.strings) = (true, self.strings + 1),
+                b'"' => {
+                    self.is_in_string = true;
+                    self.strings += 1;
+                }
                 b'{' | b'[' if self.depth == DEPTH_MAX => {
                     return exceeds(DEPTH_MAX, "levels of nesting");
                 }

@@ -38,6 +38,7 @@ pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> 
     Ok(envelope::mirrored_response(&by_path))
 }
 
+/// Returns what the caller may do at `path`, in Vault's terms, or only `deny`.
 async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>, Status> {
     let route = Route::of(path);
     let mut list = Vec::new();
@@ -53,11 +54,14 @@ async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>
         }
     }
 
+    // Find out whether the caller may list a folder by trying it.
     if let Route::Kv { mount, endpoint: "metadata", key } = route {
         let folder = route::without_slash(&format!("{mount}/{key}")).to_owned();
         let call = v1::KvListRequest { folder, after: String::new(), limit: 1 };
         let reply = KvClient::new(channel.clone()).list(call).await;
-        list.extend(reply.map(|_| true).or_else(false_if_refused)?.then_some("list"));
+        if reply.map(|_| true).or_else(false_if_refused)? {
+            list.push("list");
+        }
     }
 
     match path.rsplit_once('/').unwrap_or_default() {

@@ -56,6 +56,7 @@ struct SealStatus {
     storage_type: &'static str,
 }
 
+/// Serves `sys/health`, `sys/seal-status`, `sys/init` and `sys/leader`.
 pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Response, Failure> {
     match (endpoint, request.operation) {
         (_, Operation::Read) | ("health", Operation::Head) => {}

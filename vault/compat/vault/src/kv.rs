@@ -53,6 +53,7 @@ struct SubkeysResponse {
 #[derive(Serialize)]
 struct Subkeys(BTreeMap<String, Option<Self>>);
 
+/// Serves `MOUNT/ENDPOINT/KEY` of the KV version 2 API.
 pub(crate) async fn serve(
     request: ApiRequest,
     mount: &str,

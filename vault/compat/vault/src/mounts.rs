@@ -117,9 +117,8 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
         }
         ("", Operation::Write) => parse_change(name, &mut body, true)?,
         ("tune", Operation::Write) => {
-            if let Some(refusal) =
-                unsupported::engine_error(find_mount(channel.clone(), name).await?.engine)
-            {
+            let mount = find_mount(channel.clone(), name).await?;
+            if let Some(refusal) = unsupported::engine_error(mount.engine) {
                 return Err(refusal);
             }
             parse_change(name, &mut body, false)?
@@ -194,6 +193,7 @@ fn parse_change(
     body.refuse(&["local", "seal_wrap", "external_entropy_access"], "leave it unset")?;
     let description = body.take("description")?;
 
+    // A new mount's settings are in "config", whereas tuning sends them at the top level.
     let config = if create { &mut body.take_or_default("config")? } else { body };
     config.refuse(
         &[

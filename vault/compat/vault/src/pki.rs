@@ -80,10 +80,8 @@ pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Respons
         ("ed25519", _) => (KeyType::Ed25519, "ed25519"),
         _ => {
             let hint = "for an RSA key, send a CSR to sign/ROLE";
-            return Err(Failure::unsupported(
-                "issuing keys other than P-256, P-384 and Ed25519",
-                hint,
-            ));
+            let feature = "issuing keys other than P-256, P-384 and Ed25519";
+            return Err(Failure::unsupported(feature, hint));
         }
     };
 
@@ -94,6 +92,7 @@ pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Respons
     certify(request, role, Order { csr, names, key, warning: None }).await
 }
 
+/// Has an order signed under the profile `role`, and responds in the requested format.
 async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Response, Failure> {
     let ApiRequest { channel, mut body, .. } = request;
     body.refuse(&["not_after", "not_before"], "use ttl")?;

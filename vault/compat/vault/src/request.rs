@@ -37,6 +37,7 @@ pub(crate) struct ApiRequest {
 }
 
 impl ApiRequest {
+    /// Determines the operation, and parses the query and the body.
     pub(crate) async fn read(
         channel: Channel,
         request: Request,

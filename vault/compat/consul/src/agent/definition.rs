@@ -18,6 +18,7 @@ const NAME_BYTES_MAX: usize = 256;
 /// The fields of a JSON object that have not been read yet.
 struct Fields(Map<String, Value>);
 
+/// Parses a service registration, rejecting the fields that are not supported.
 pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
     let mut fields = Fields::parse(body)?;
     let service: String =
@@ -27,6 +28,7 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
         return Err(Failure::invalid(format!("ID or Name is longer than {NAME_BYTES_MAX} bytes")));
     }
 
+    // Clients send one check or a list, and may include empty ones.
     let mut checks: Vec<Map<String, Value>> = Vec::from_iter(fields.take("Check")?);
     checks.append(&mut fields.take("Checks")?.unwrap_or_default());
     checks.retain(|check| !check.values().all(is_unset));
@@ -48,7 +50,8 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
     };
 
     fields.allow("Weights", &json!({ "Passing": 1, "Warning": 1 }));
-    fields.refuse_rest().map(|()| instance)
+    fields.refuse_rest()?;
+    Ok(instance)
 }
 
 /// Returns the status in the body of `check/update`.
@@ -61,6 +64,7 @@ pub(super) fn checked_service(body: &[u8]) -> Option<String> {
     Fields::parse(body).ok()?.take("ServiceID").ok()?
 }
 
+/// Parses a check of `service`. `id` is used unless the check has its own.
 fn parse_check(mut fields: Fields, id: String, service: &str) -> Result<InstanceCheck, Failure> {
     let ttl_ms = fields.take_millis("TTL")?;
     let interval_ms = fields.take_millis("Interval")?;
@@ -74,11 +78,13 @@ fn parse_check(mut fields: Fields, id: String, service: &str) -> Result<Instance
         ..InstanceCheck::default()
     };
 
+    // Notes are ignored, and the other two fields may only have the value that is implemented.
     fields.take::<String>("Notes")?;
     fields.allow("Method", &json!("GET"));
     fields.allow("DisableRedirects", &json!(true));
     fields.refuse_rest()?;
 
+    // A duration of 0 is unset.
     let (kind, target, period_ms) = match (targets, ttl_ms, interval_ms) {
         ((None, None), 1.., 0) => ("ttl", String::new(), ttl_ms),
         ((Some(url), None), 0, 1..) => ("http", url, interval_ms),

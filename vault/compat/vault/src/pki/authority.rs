@@ -2,6 +2,7 @@
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
+use coffer_core::number::saturate;
 use coffer_pki::pem::pem_to_der;
 use coffer_proto::v1::certs_client::CertsClient;
 use coffer_proto::v1::public_client::PublicClient;
@@ -37,6 +38,7 @@ struct PemFile<'a> {
     time: RevocationTime,
 }
 
+/// Revokes the certificate with exactly the requested serial number.
 pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     request.body.refuse(&["certificate"], "pass serial_number")?;
@@ -62,7 +64,7 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
         (Ok(_), secs) => secs.ok_or_else(not_found)?,
     };
 
-    let nanos = secs.saturating_mul(1_000_000_000).try_into().unwrap_or(i64::MAX);
+    let nanos = saturate(secs.saturating_mul(1_000_000_000));
     let time =
         RevocationTime { revocation_time: secs, revocation_time_rfc3339: times::timestamp(nanos) };
     Ok(Envelope::data(Revoked { time, state: "revoked" }).ok())
@@ -89,6 +91,7 @@ pub(crate) async fn download(request: ApiRequest, path: &str) -> Result<Response
     }
 }
 
+/// Responds with a CA chain or revocation list, in the form that `path` selects.
 fn render(path: &str, content: Vec<u8>) -> Result<Response, Failure> {
     let pem = str::from_utf8(&content).unwrap_or_default().trim_end();
     let (content_type, bytes) = match path {
