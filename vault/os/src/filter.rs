@@ -131,6 +131,7 @@ struct ProcessGroup {
 }
 
 impl ProcessGroup {
+    /// Writes the input and reads both outputs concurrently, until the program exits.
     async fn exchange(mut self, input: &[u8]) -> Result<FilterOutput, FilterError> {
         let child = self.leader.as_mut().expect("the leader has not been reaped");
         let pid = Pid::from_child(child);

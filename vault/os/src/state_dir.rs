@@ -141,6 +141,7 @@ pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
         return Err(StateDirError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
     }
 
+    // Allocate once, because growing the buffer would leave copies of the key in freed memory.
     let length = usize::try_from(metadata.len()).unwrap_or(0);
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.saturating_add(1)));
     io::Read::read_to_end(&mut &file, &mut bytes).map_err(io_error("read", path))?;

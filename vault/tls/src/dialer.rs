@@ -115,6 +115,7 @@ impl Dialer {
         let before = peers.members().to_vec();
         change(peers);
 
+        // Remember where removed members were. Forget the channel to one that has left or moved.
         removed.retain(|_, (time, _)| time.elapsed() < REMOVAL_MEMORY);
         for old in before {
             let new = peers.members().iter().find(|new| new.raft_id == old.raft_id);
@@ -128,6 +129,7 @@ impl Dialer {
             }
         }
 
+        // The flag is gone once its connection has closed.
         connections.retain(|(node, key, is_revoked)| {
             let Some(is_revoked) = is_revoked.upgrade() else { return false };
             let is_accepted = peers.member_for_key(*key).is_some();

@@ -196,16 +196,19 @@ impl TlsConfigs {
         let client_verifier: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
         let server_verifier: Arc<dyn ServerCertVerifier> = verifier;
         let key = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(credentials.key.to_vec()));
+
         let server = |provider, verifier: Arc<dyn ClientCertVerifier>, alpn: &[u8]| {
             let mut server = ServerConfig::builder_with_provider(provider)
                 .with_protocol_versions(&[&TLS13])?
                 .with_client_cert_verifier(verifier)
                 .with_single_cert(chain.clone(), key())?;
+            // A resumed session would skip the proof of key possession.
             server.send_tls13_tickets = 0;
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.alpn_protocols = vec![alpn.to_vec()];
             Ok::<_, TlsError>(Arc::new(server))
         };
+
         let mut client = ClientConfig::builder_with_provider(post_quantum_provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()

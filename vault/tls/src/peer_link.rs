@@ -48,24 +48,22 @@ impl PeerTls {
         let public_key = CertificateDer::from(public_key.to_vec());
         let certified_key = Arc::new(CertifiedKey::new(vec![public_key], key));
 
+        let resolver = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&certified_key));
         let mut server = ServerConfig::builder_with_provider(post_quantum_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKeyVerifier))
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(
-                &certified_key,
-            ))));
+            .with_cert_resolver(Arc::new(resolver));
         // A resumed session would skip the proof of key possession.
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.alpn_protocols = vec![ALPN.to_vec()];
 
+        let resolver = AlwaysResolvesClientRawPublicKeys::new(certified_key);
         let mut client = ClientConfig::builder_with_provider(post_quantum_provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(RawKeyVerifier))
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
-                certified_key,
-            )));
+            .with_client_cert_resolver(Arc::new(resolver));
         client.resumption = Resumption::disabled();
         client.alpn_protocols = vec![ALPN.to_vec()];
 
