@@ -71,36 +71,34 @@ impl MetricsServer {
 
 async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Output = ()>) {
     let reads = Arc::new(Semaphore::new(READS_WITHOUT_LEADER_MAX));
-    let handler = move |path: String| {
-        let daemon = daemon.upgrade();
-        let reads = Arc::clone(&reads);
-        async move {
-            match (daemon, path.as_str()) {
-                (None, _) => http::text(StatusCode::SERVICE_UNAVAILABLE, "shutting down\n"),
-                (Some(daemon), "/metrics") => http::metrics(page::render_page(daemon).await),
-                (Some(daemon), "/healthz") => {
-                    probe_response("alive", &probe::liveness_problems(local_status(&daemon)))
-                }
-                (Some(daemon), "/readyz") => {
-                    let status = local_status(&daemon);
-                    let manager = daemon.manager().ok();
-                    // Drop the reference before waiting, so that this request does not delay the
-                    // daemon's shutdown.
-                    drop(daemon);
-                    probe_response(
-                        "ready",
-                        &probe::readiness_problems(status_with_read(status, manager, &reads).await),
-                    )
-                }
-                (Some(_), _) => http::text(
-                    StatusCode::NOT_FOUND,
-                    "not found: try /healthz, /readyz or /metrics\n",
-                ),
-            }
-        }
+    let handler = move |path| respond(daemon.upgrade(), path, Arc::clone(&reads));
+    http::serve(listener, Arc::new(handler), stop).await;
+}
+
+async fn respond(
+    daemon: Option<Arc<Daemon>>,
+    path: String,
+    reads: Arc<Semaphore>,
+) -> http::TextResponse {
+    let Some(daemon) = daemon else {
+        return http::text(StatusCode::SERVICE_UNAVAILABLE, "shutting down\n");
     };
 
-    http::serve(listener, Arc::new(handler), stop).await;
+    match path.as_str() {
+        "/metrics" => http::metrics(page::render_page(daemon).await),
+        "/healthz" => probe_response("alive", &probe::liveness_problems(local_status(&daemon))),
+        "/readyz" => {
+            let local = local_status(&daemon);
+            let manager = daemon.manager().ok();
+            // Drop the reference before waiting, so that this request does not delay the daemon's
+            // shutdown.
+            drop(daemon);
+
+            let status = status_with_read(local, manager, &reads).await;
+            probe_response("ready", &probe::readiness_problems(status))
+        }
+        _ => http::text(StatusCode::NOT_FOUND, "not found: try /healthz, /readyz or /metrics\n"),
+    }
 }
 
 fn probe_response(state: &str, reasons: &[String]) -> http::TextResponse {

@@ -7,12 +7,11 @@ use coffer_core::access::Permissions;
 use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::health::capacity::full_limits;
 use coffer_core::health::unlock::UnlockFacts;
-use coffer_core::health::{ExposureFacts, HealthFacts, ManagerFacts, TimeFacts, Warning};
+use coffer_core::health::{HealthFacts, ManagerFacts, TimeFacts, Warning};
 use coffer_core::id::NodeId;
-use coffer_core::node::membership::MembershipView;
 use coffer_core::node::{Node, NodeStatus};
-use coffer_core::schedule::{ServiceProblems, service_problems};
-use coffer_core::state::{CertificateProblems, DeliveryProblems, ExpiryProblems, State};
+use coffer_core::schedule::service_problems;
+use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::client::peers::Report;
@@ -21,7 +20,7 @@ use coffer_manager::reports::{PeerReport, PeerReports, leaders_report, with_lead
 use coffer_os::disk_space::RESERVE_BYTES;
 use coffer_pki::identity::Claim;
 use coffer_pki::pem::pem_to_der;
-use coffer_raft::{RaftStatus, View};
+use coffer_raft::{MemberStatus, RaftStatus, View};
 use coffer_storage::watch::DiskState;
 
 /// The health of one manager.
@@ -51,19 +50,23 @@ impl ClusterHealth {
             manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
         let reports = manager.reports().get(manager).await;
         let mut health = Self::from_reports(manager, &reports, Some(has_read));
-        health.facts.certificates = health.view.state.certificate_problems(health.facts.now_secs);
-        health.facts.full_limits = full_limits(&health.view.state);
-        health.facts.rotations = health.view.state.rotation_failures();
-        health.facts.exposure =
-            health.view.state.exposure_facts(&Permissions::root(), health.facts.time.now);
-        health.facts.expiry = health.view.state.expiry_problems(health.facts.time.now);
-        // Task status is not updated while there is no leader.
-        if health.facts.has_leader {
-            health.facts.services = service_problems(&health.view.state, health.facts.time.now);
-            health.facts.delivery = health.view.state.delivery_problems(health.facts.time.now);
 
-            let incomplete = &mut health.facts.delivery.incomplete_volumes;
-            incomplete.extend(manager.volumes_without_fields(&health.view.state));
+        // Add the facts that require a scan of the state.
+        let state = &health.view.state;
+        let facts = &mut health.facts;
+        facts.certificates = state.certificate_problems(facts.now_secs);
+        facts.full_limits = full_limits(state);
+        facts.rotations = state.rotation_failures();
+        facts.exposure = state.exposure_facts(&Permissions::root(), facts.time.now);
+        facts.expiry = state.expiry_problems(facts.time.now);
+
+        // Task status is not updated while there is no leader.
+        if facts.has_leader {
+            facts.services = service_problems(state, facts.time.now);
+            facts.delivery = state.delivery_problems(facts.time.now);
+
+            let incomplete = &mut facts.delivery.incomplete_volumes;
+            incomplete.extend(manager.volumes_without_fields(state));
             incomplete.sort_unstable();
             incomplete.dedup();
         }
@@ -79,88 +82,96 @@ impl ClusterHealth {
     /// linearizable read, if one was just attempted.
     fn from_reports(manager: &Manager, reports: &PeerReports, has_read: Option<bool>) -> Self {
         let view = manager.consensus().view();
-        let mut raft_status = manager.consensus().raft_status();
-        let local_id = manager.node_id().to_string();
-        for member in raft_status.members.iter_mut().filter(|member| member.node_id == local_id) {
-            member.matched = Some(raft_status.last_index);
-            member.silent_millis = Some(0);
+        let local_status = local_raft_status(manager);
+
+        // Only the leader knows how far the others have replicated, so prefer its report.
+        let leader_report = leaders_report(&local_status, reports);
+        let knows_replication = local_status.is_leader || leader_report.is_some();
+        let has_leader = has_leader(&local_status, leader_report, has_read);
+        let mut raft_status = with_leaders_report(local_status, reports);
+        if !has_leader {
+            raft_status.leader = None;
         }
 
-        let leader = leaders_report(&raft_status, reports);
-        let is_informed = raft_status.is_leader || leader.is_some();
-        let has_leader = has_leader(&raft_status, leader, has_read);
-        let mut raft_status = with_leaders_report(raft_status, reports);
-        raft_status.leader = raft_status.leader.filter(|_| has_leader);
-
-        let last_index = raft_status.last_index;
-        let managers = managers(manager, &view, &raft_status, reports);
-        let state = &view.state;
-        let cluster = state.cluster();
-        let missing = managers.iter().filter(|peer| !has_leader && peer.facts.has_missed_call);
-        let times = manager.times();
-
-        let facts = HealthFacts {
-            now_secs: times.wall.secs(),
-            time: TimeFacts {
-                now: times.now,
-                median: times.median,
-                hold: state.time_history().hold,
-            },
-            conflict_index: manager.consensus().conflict_index(),
-            hostname: hostname(&view, manager.node_id()),
+        let managers: Vec<_> = raft_status
+            .members
+            .iter()
+            .map(|member| manager_health(manager, &view, &raft_status, member, reports))
+            .collect();
+        let mut facts = HealthFacts {
             has_leader,
-            exposure: ExposureFacts::default(),
             has_failed_read: has_read == Some(false),
-            missing: missing.map(|peer| peer.facts.hostname.clone()).collect(),
-            exclusion: manager.exclusion(),
-            dispute: manager.dialer().dispute(),
-            membership_view: if has_leader && is_informed {
-                membership_view(&raft_status, state)
-            } else {
-                MembershipView::default()
-            },
-            last_index,
-            // Certificate expiry times are unknown until the first state has been replicated here.
-            managers: match cluster {
-                Some(_) => managers.iter().map(|peer| peer.facts.clone()).collect(),
-                None => Vec::new(),
-            },
-            root_expiry_secs: manager.root_expiry_secs(),
-            disk_free: manager.space().free(),
-            disk_reserve: RESERVE_BYTES,
-            disk_hangs: matches!(manager.consensus().disk().state(), DiskState::Hangs { .. }),
-            memory_used: state.total_memory_bytes(),
-            memory_budget: manager.memory_budget(),
-            is_rotating: state.oldest_epoch() != state.requested_epoch(),
-            has_autolock: cluster.is_some_and(|cluster| cluster.unlock_key.is_some()),
-            is_unlock_key_pending: cluster
-                .is_some_and(|cluster| cluster.pending_unlock_key.is_some()),
+            last_index: raft_status.last_index,
             unlock: unlock_facts(manager, &managers, reports),
-            founded_secs: cluster.map_or(u64::MAX, |cluster| cluster.meta.created_at.secs()),
-            forged: manager.metrics().forged.seen().1,
-            is_root_key_exposed: state.pending_actions().root_rotation.is_some()
-                && cluster.is_some_and(|cluster| cluster.root_key.is_some()),
-            is_api_root_key_exposed: cluster
-                .and_then(|cluster| cluster.api_root.as_ref())
-                .is_some_and(|root| root.is_exposed),
-            api: manager.metrics().clients.facts(),
-            audit_findings: cluster.map_or_default(|cluster| cluster.audit.findings.clone()),
-            audit_sinks: manager.audit().sinks(),
-            backups: cluster.map_or_default(|cluster| cluster.backups.clone()),
-            webhook: state.webhook().map_or_default(|webhook| webhook.status.clone()),
-            silent_engines: silent_engines(state),
-            stored_certificates: manager.metrics().stored_certificates.list_undated(state),
-            expiry: ExpiryProblems::default(),
-            services: ServiceProblems::default(),
-            rotations: Vec::new(),
-            full_limits: Vec::new(),
-            slowed_callers: manager.audit().slowed_callers(),
-            delivery: DeliveryProblems::default(),
-            certificates: CertificateProblems::default(),
             peer_warnings: reported_warnings(reports),
+            ..local_facts(manager, &view)
         };
 
+        // Certificate expiry times are unknown until the first state has been replicated here.
+        if view.state.cluster().is_some() {
+            facts.managers = managers.iter().map(|peer| peer.facts.clone()).collect();
+        }
+        if !has_leader {
+            let missing = managers.iter().filter(|peer| peer.facts.has_missed_call);
+            facts.missing = missing.map(|peer| peer.facts.hostname.clone()).collect();
+        } else if knows_replication {
+            facts.membership_view = membership_view(&raft_status, &view.state);
+        }
+
         Self { view, raft_status, managers, facts }
+    }
+}
+
+/// Returns this manager's Raft status, in which it is never silent or behind its own log.
+fn local_raft_status(manager: &Manager) -> RaftStatus {
+    let mut status = manager.consensus().raft_status();
+    let local_id = manager.node_id().to_string();
+    for member in status.members.iter_mut().filter(|member| member.node_id == local_id) {
+        member.matched = Some(status.last_index);
+        member.silent_millis = Some(0);
+    }
+    status
+}
+
+/// Returns the facts that need neither the other managers nor a scan of the tasks.
+fn local_facts(manager: &Manager, view: &View) -> HealthFacts {
+    let state = &view.state;
+    let cluster = state.cluster();
+    let times = manager.times();
+
+    HealthFacts {
+        now_secs: times.wall.secs(),
+        time: TimeFacts { now: times.now, median: times.median, hold: state.time_history().hold },
+        conflict_index: manager.consensus().conflict_index(),
+        hostname: state.node(manager.node_id()).map_or_default(|node| node.hostname.clone()),
+        exclusion: manager.exclusion(),
+        dispute: manager.dialer().dispute(),
+        root_expiry_secs: manager.root_expiry_secs(),
+        disk_free: manager.space().free(),
+        disk_reserve: RESERVE_BYTES,
+        disk_hangs: matches!(manager.consensus().disk().state(), DiskState::Hangs { .. }),
+        memory_used: state.total_memory_bytes(),
+        memory_budget: manager.memory_budget(),
+        is_rotating: state.oldest_epoch() != state.requested_epoch(),
+        has_autolock: cluster.is_some_and(|cluster| cluster.unlock_key.is_some()),
+        is_unlock_key_pending: cluster.is_some_and(|cluster| cluster.pending_unlock_key.is_some()),
+        // A cluster that has not been replicated here yet counts as brand new.
+        founded_secs: cluster.map_or(u64::MAX, |cluster| cluster.meta.created_at.secs()),
+        forged: manager.metrics().forged.seen().1,
+        is_root_key_exposed: state.pending_actions().root_rotation.is_some()
+            && cluster.is_some_and(|cluster| cluster.root_key.is_some()),
+        is_api_root_key_exposed: cluster
+            .and_then(|cluster| cluster.api_root.as_ref())
+            .is_some_and(|root| root.is_exposed),
+        api: manager.metrics().clients.facts(),
+        audit_findings: cluster.map_or_default(|cluster| cluster.audit.findings.clone()),
+        audit_sinks: manager.audit().sinks(),
+        backups: cluster.map_or_default(|cluster| cluster.backups.clone()),
+        webhook: state.webhook().map_or_default(|webhook| webhook.status.clone()),
+        silent_engines: silent_engines(state),
+        stored_certificates: manager.metrics().stored_certificates.list_undated(state),
+        slowed_callers: manager.audit().slowed_callers(),
+        ..HealthFacts::default()
     }
 }
 
@@ -224,69 +235,61 @@ fn reported_warnings(reports: &PeerReports) -> Vec<Warning> {
     reports.flatten().cloned().collect()
 }
 
-fn hostname(view: &View, node: NodeId) -> String {
-    view.state.node(node).map_or_else(String::new, |node| node.hostname.clone())
-}
-
-fn managers(
+/// Describes one member of Raft, from this manager's state and that member's own report.
+fn manager_health(
     manager: &Manager,
     view: &View,
     raft_status: &RaftStatus,
+    member: &MemberStatus,
     reports: &PeerReports,
-) -> Vec<ManagerHealth> {
-    let local_id = manager.node_id().to_string();
+) -> ManagerHealth {
     let consensus = manager.consensus();
+    let id = NodeId::parse(&member.node_id).ok();
+    let record = id.and_then(|id| view.state.node(id));
+    let reply = reports.get(&member.node_id);
+    let mut facts = ManagerFacts {
+        node: id,
+        hostname: record.map_or_default(|node| node.hostname.clone()),
+        // The cluster cannot rely on a new voter until the existing voters have committed the
+        // change.
+        is_voter: member.is_voter && !member.is_gaining_vote,
+        matched: member.matched,
+        silent_ms: member.silent_millis,
+        stuck_ms: member.stuck_millis,
+        has_other_history: reply == Some(&PeerReport::Refusal { has_other_history: true }),
+        has_missed_call: reply == Some(&PeerReport::Silence),
+        certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
+        certificate_lifetime_secs: view.state.cluster().map_or(0, |cluster| {
+            certificate_lifetime_secs(cluster).min(issued_lifetime_secs(record))
+        }),
+        clock: consensus.stamps().offset_of(member.raft_id),
+        has_conflict: false,
+        digests: Vec::new(),
+        election_timeout: None,
+    };
 
-    let mut managers = Vec::new();
-    for member in &raft_status.members {
-        let id = NodeId::parse(&member.node_id).ok();
-        let record = id.and_then(|id| view.state.node(id));
-        let reply = reports.get(&member.node_id);
-        let mut facts = ManagerFacts {
-            node: id,
-            hostname: record.map_or_else(String::new, |node| node.hostname.clone()),
-            // The cluster cannot rely on a new voter until the existing voters have committed the
-            // change.
-            is_voter: member.is_voter && !member.is_gaining_vote,
-            matched: member.matched,
-            silent_ms: member.silent_millis,
-            stuck_ms: member.stuck_millis,
-            has_other_history: reply == Some(&PeerReport::Refusal { has_other_history: true }),
-            has_missed_call: reply == Some(&PeerReport::Silence),
-            certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
-            certificate_lifetime_secs: view.state.cluster().map_or(0, |cluster| {
-                certificate_lifetime_secs(cluster).min(issued_lifetime_secs(record))
-            }),
-            clock: consensus.stamps().offset_of(member.raft_id),
-            has_conflict: false,
-            digests: Vec::new(),
-            election_timeout: None,
-        };
-
-        // Only the manager itself knows the rest.
-        let mut has_audit_sink = None;
-        if member.node_id == local_id {
-            facts.clock = Some(ClockOffset::default());
-            facts.has_conflict = consensus.conflict_index().is_some();
-            facts.digests = consensus.digests().latest();
-            facts.election_timeout = Some(raft_status.election_timeout);
-            has_audit_sink = Some(manager.audit().has_working_sink());
-        } else if let Some(PeerReport::Report(report)) = reply {
-            facts.has_conflict = report.has_conflict;
-            facts.digests.clone_from(&report.digests);
-            facts.election_timeout = report.election_timeout;
-            has_audit_sink = Some(report.has_audit_sink);
-        }
-
-        managers.push(ManagerHealth {
-            node_id: member.node_id.clone(),
-            addr: member.addr.clone(),
-            is_leader: Some(member.raft_id) == raft_status.leader,
-            has_audit_sink,
-            facts,
-        });
+    // Only the manager itself knows the rest.
+    let mut has_audit_sink = None;
+    if member.node_id == manager.node_id().to_string() {
+        facts.clock = Some(ClockOffset::default());
+        facts.has_conflict = consensus.conflict_index().is_some();
+        facts.digests = consensus.digests().latest();
+        facts.election_timeout = Some(raft_status.election_timeout);
+        has_audit_sink = Some(manager.audit().has_working_sink());
+    } else if let Some(PeerReport::Report(report)) = reply {
+        facts.has_conflict = report.has_conflict;
+        facts.digests.clone_from(&report.digests);
+        facts.election_timeout = report.election_timeout;
+        has_audit_sink = Some(report.has_audit_sink);
     }
-    managers
+
+    ManagerHealth {
+        node_id: member.node_id.clone(),
+        addr: member.addr.clone(),
+        is_leader: Some(member.raft_id) == raft_status.leader,
+        has_audit_sink,
+        facts,
+    }
 }
 
 /// Returns the lifetime of a node's certificate, so that one issued before `--cert-expiry` was

@@ -83,36 +83,37 @@ where
 
     loop {
         let Ok(permit) = Arc::clone(&open_permits).acquire_owned().await else { return };
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let handler = Arc::clone(&handler);
-                let response_permits = Arc::clone(&response_permits);
-
-                while connections.try_join_next().is_some() {}
-                waiting.retain(|sender| !sender.is_closed());
-                if waiting.len() >= WAITING_MAX {
-                    // Dropping the sender tells the connection's task to close it.
-                    waiting.pop_front();
-                }
-                let (evict, evicted) = oneshot::channel();
-                waiting.push_back(evict);
-
-                connections.spawn(async move {
-                    // Drop clients that are too slow to send the request or read the response.
-                    let exchange =
-                        serve_connection(stream, handler.as_ref(), &response_permits, evicted);
-                    timeout(REQUEST_TIMEOUT, exchange).await.ok();
-                    drop(permit);
-                });
-            }
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a metrics connection");
                 sleep(ACCEPT_RETRY).await;
+                continue;
             }
+        };
+
+        // Forget the connections that have finished. If too many remain, evict the oldest, so that
+        // idle clients cannot lock out a scraper. Dropping its sender tells its task to close it.
+        while connections.try_join_next().is_some() {}
+        waiting.retain(|sender| !sender.is_closed());
+        if waiting.len() >= WAITING_MAX {
+            waiting.pop_front();
         }
+        let (evict, evicted) = oneshot::channel();
+        waiting.push_back(evict);
+
+        let handler = Arc::clone(&handler);
+        let response_permits = Arc::clone(&response_permits);
+        connections.spawn(async move {
+            // Drop clients that are too slow to send the request or read the response.
+            let exchange = serve_connection(stream, handler.as_ref(), &response_permits, evicted);
+            timeout(REQUEST_TIMEOUT, exchange).await.ok();
+            drop(permit);
+        });
     }
 }
 
+/// Serves one request, unless the connection is evicted before its response has begun.
 async fn serve_connection<F, A>(
     stream: TcpStream,
     handler: &F,
@@ -139,8 +140,9 @@ async fn serve_connection<F, A>(
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service_fn(serve));
 
-    let evicted = async {
+    let eviction = async {
         evicted.await.ok();
+        // A response that has begun may finish.
         if permit.get().is_some() {
             pending::<()>().await;
         }
@@ -149,7 +151,7 @@ async fn serve_connection<F, A>(
     tokio::select! {
         // A scraper that disconnects early is not worth logging.
         _ = exchange => {}
-        () = evicted => {}
+        () = eviction => {}
     }
 }
 

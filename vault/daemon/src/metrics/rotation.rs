@@ -6,56 +6,37 @@ use coffer_core::service::holder::HolderState;
 use coffer_core::time::Timestamp;
 
 use super::cluster_health::ClusterHealth;
-use super::page::{count, metric_family};
-use super::text::{MetricsWriter, number};
+use super::text::{MetricsWriter, count, number};
 
 const REASONS: [&str; 5] = ["paused", "setup", "blocked", "failed", "canary"];
 
-pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
-    let holders = health.view.state.count_holders(health.facts.now_secs);
-    let holders = HolderState::ALL.map(|state| {
-        ([("state", state.as_str())], number(holders.get(&state).copied().unwrap_or(0)))
-    });
-    text.gauges(
-        metric_family("coffer_holders", "Holders of secrets, configs and certificates."),
-        &holders.each_ref().map(|(labels, count)| (&labels[..], *count)),
-    );
+pub(super) fn write(text: &mut MetricsWriter, ClusterHealth { view, facts, .. }: &ClusterHealth) {
+    let holders = view.state.count_holders(facts.now_secs);
+    let by_state = HolderState::ALL
+        .map(|state| (state.as_str(), number(holders.get(&state).copied().unwrap_or(0))));
+    let help = "Holders of secrets, configs and certificates.";
+    text.gauge("coffer_holders", help).by_label("state", by_state);
 
     let rotations: Vec<_> =
-        health.view.state.scheduled_secrets().filter_map(|secret| secret.rotation()).collect();
-    let family =
-        metric_family("coffer_rotation_schedules", "Secrets that have a rotation schedule.");
-    text.gauge(family, count(rotations.len()));
+        view.state.scheduled_secrets().filter_map(|secret| secret.rotation()).collect();
+    let help = "Secrets that have a rotation schedule.";
+    text.gauge("coffer_rotation_schedules", help).value(count(rotations.len()));
 
-    let count_for =
-        |label| count(rotations.iter().filter(|rotation| reason(rotation) == Some(label)).count());
-    let counts = REASONS.map(|reason| ([("reason", reason)], count_for(reason)));
-    text.gauges(
-        metric_family(
-            "coffer_rotation_schedules_troubled",
-            "Schedules that are stuck or have failed.",
-        ),
-        &counts.each_ref().map(|(labels, count)| (&labels[..], *count)),
-    );
+    let by_reason = REASONS.map(|label| {
+        (label, count(rotations.iter().filter(|rotation| reason(rotation) == Some(label)).count()))
+    });
+    let help = "Schedules that are stuck or have failed.";
+    text.gauge("coffer_rotation_schedules_troubled", help).by_label("reason", by_reason);
 
     let last_at = rotations.iter().filter_map(|rotation| rotation.last_at).max();
-    text.gauge(
-        metric_family(
-            "coffer_rotation_last_success_timestamp_seconds",
-            "When the latest round succeeded.",
-        ),
-        number(last_at.map_or(0, Timestamp::secs)),
-    );
-    let overdue = rotations
-        .iter()
-        .map(|rotation| health.facts.now_secs.saturating_sub(rotation.next_at.secs()));
-    text.gauge(
-        metric_family(
-            "coffer_rotation_overdue_seconds",
-            "Time since the oldest unfinished round was due.",
-        ),
-        number(overdue.max().unwrap_or(0)),
-    );
+    let help = "When the latest round succeeded.";
+    text.gauge("coffer_rotation_last_success_timestamp_seconds", help)
+        .value(number(last_at.map_or(0, Timestamp::secs)));
+
+    let first_due = rotations.iter().map(|rotation| rotation.next_at.secs()).min();
+    let help = "Time since the oldest unfinished round was due.";
+    text.gauge("coffer_rotation_overdue_seconds", help)
+        .value(number(first_due.map_or(0, |due_secs| facts.now_secs.saturating_sub(due_secs))));
 }
 
 /// Classifies a schedule's trouble as one of `REASONS`.
