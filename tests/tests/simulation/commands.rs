@@ -81,7 +81,7 @@ impl Shell {
         let remote = stage().addr(manager).to_string();
         self.run(name, "", async move |daemon| {
             let join = daemon.join(remote, token, Availability::Active, Addresses::default());
-            let (_, is_done) = join.await.map_err(error_chain)?;
+            let is_done = join.await.map_err(error_chain)?.is_complete;
             if is_done { Ok(()) } else { Err("the join continues in the background".to_owned()) }
         })
         .await

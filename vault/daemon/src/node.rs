@@ -40,6 +40,7 @@ use coffer_manager::controllers::backup_schedule::BackupSchedule;
 use coffer_manager::controllers::cases::Cases;
 use coffer_manager::controllers::certificate_renewal::CertificateRenewal;
 use coffer_manager::controllers::feature_level::FeatureLevel;
+use coffer_manager::controllers::instance_checks::InstanceChecks;
 use coffer_manager::controllers::join_token_rotation::JoinTokenRotation;
 use coffer_manager::controllers::peer_key_rotation::PeerKeyRotation;
 use coffer_manager::controllers::peer_poll::PeerPoll;
@@ -184,6 +185,14 @@ pub struct CreatedCluster {
     pub unlock_key: Option<coffer_manager::OpenedUnlockKey>,
 }
 
+/// The outcome of joining a cluster.
+pub struct JoinOutcome {
+    pub role: Role,
+    /// Whether this node is a voter or has a worker session. If not, the join continues in the
+    /// background.
+    pub is_complete: bool,
+}
+
 /// This node's ID and address in the cluster.
 pub struct LocalNode {
     pub node_id: NodeId,
@@ -251,21 +260,21 @@ pub(crate) struct OutputSources {
 /// The handles for stopping a manager's node port server.
 struct NodePortTask {
     stop: watch::Sender<bool>,
-    port: JoinHandle<()>,
+    server: JoinHandle<()>,
 }
 
 impl Daemon {
     /// Starts the daemon, resuming the role recorded on disk.
     pub async fn start(config: Config, delivery: Delivery) -> Result<Arc<Self>, ManagerError> {
         let worker = Worker::open(&config.state_dir)?;
-        let (manager, is_locked) = if worker.is_some() {
-            (None, false)
-        } else {
+        let mut manager = None;
+        let mut is_locked = false;
+        if worker.is_none() {
             match Manager::open(&config.state_dir, config.limits.clone()).await {
-                Err(ManagerError::DiskKey(DiskKeyError::Locked)) => (None, true),
-                opened => (opened?, false),
+                Err(ManagerError::DiskKey(DiskKeyError::Locked)) => is_locked = true,
+                opened => manager = opened?,
             }
-        };
+        }
         if is_locked {
             tracing::warn!("this manager is locked. Unlock it with: coffer cluster unlock");
         }
@@ -280,14 +289,16 @@ impl Daemon {
             let port = daemon.bind_node_port().await;
             let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
             daemon.start_loaded_manager(manager, port).await;
-        } else if let Some(volumes) = daemon.config.volumes.as_ref().filter(|_| !is_locked) {
-            // Keep the files, because the state may have been lost and be about to be restored.
+        } else if !is_locked && let Some(volumes) = daemon.volumes() {
+            // Outside a cluster, no volume is placed here. Do not clear their files, because the
+            // state may have been lost and be about to be restored.
             volumes.assign(BTreeMap::new());
         }
         drop(guard);
         Ok(daemon)
     }
 
+    /// Creates a daemon that has no role yet, and starts its runtimes.
     fn assemble(mut config: Config, delivery: Delivery, is_locked: bool) -> Arc<Self> {
         let inherited = std::mem::take(&mut config.inheritance.tasks);
         let engine_silent_since = monitor_engine(config.engine.clone().map(Engine::at));
@@ -350,7 +361,7 @@ impl Daemon {
     /// Starts the manager role: the controllers, the agent and the node port. Advertises `addr`
     /// unless it is empty.
     async fn start_manager_at(&self, manager: Arc<Manager>, port: NodePort, addr: String) {
-        let listen = self.config.advertise.is_none().then_some(self.config.listen);
+        let listen = if self.config.advertise.is_some() { None } else { Some(self.config.listen) };
         manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
 
         self.spawn_controllers(&manager);
@@ -358,25 +369,25 @@ impl Daemon {
         let silent_since = self.engine_silent_since.clone();
         tokio::spawn(manager_address::announce(Arc::clone(&manager), description, silent_since));
 
-        let stop = watch::Sender::new(false);
         self.set_agent_role(RoleHandle::Manager(Arc::clone(&manager)));
         let tls = Arc::clone(manager.tls());
         let rpc_handler = manager.consensus().rpc_handler();
         *self.manager.write() = Some(manager);
 
-        let mut stopped = stop.subscribe();
+        // Serve the node port last, because its handlers look up the manager that was just stored.
         let Some(daemon) = self.weak_self.upgrade() else { return };
+        let (stop, mut stop_requests) = watch::channel(false);
         let stopped = Box::pin(async move {
             // If the sender was dropped, the daemon is gone.
-            stopped.wait_for(|stop| *stop).await.ok();
+            stop_requests.wait_for(|stop| *stop).await.ok();
         });
         let server = (self.config.serve_nodes)(port, tls, rpc_handler, daemon, stopped);
-        let port = tokio::spawn(async move {
+        let server = tokio::spawn(async move {
             if let Err(error) = server.await {
                 tracing::error!(%error, "the node port server failed");
             }
         });
-        *self.node_port_task.lock().await = Some(NodePortTask { stop, port });
+        *self.node_port_task.lock().await = Some(NodePortTask { stop, server });
     }
 
     /// Starts the loops that run until the manager stops.
@@ -388,8 +399,7 @@ impl Daemon {
         tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(manager)));
         tokio::spawn(controllers::run(SecretRotation, Arc::clone(manager)));
         tokio::spawn(controllers::run(Cases::default(), Arc::clone(manager)));
-        let checks =
-            controllers::instance_checks::InstanceChecks::with_excluded_ports(self.local_ports());
+        let checks = InstanceChecks::with_excluded_ports(self.local_ports());
         tokio::spawn(controllers::run(checks, Arc::clone(manager)));
         tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(manager)));
         tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(manager)));
@@ -469,14 +479,10 @@ impl Daemon {
         let (port, addr) = self.first_node_port(addresses).await?;
         let options =
             ClusterInitOptions { hostname: coffer_os::hostname(), addr, autolock, settings };
-        let manager = Arc::new(
-            coffer_manager::init_cluster(
-                &self.config.state_dir,
-                options,
-                self.config.limits.clone(),
-            )
-            .await?,
-        );
+        let limits = self.config.limits.clone();
+        let manager =
+            Arc::new(coffer_manager::init_cluster(&self.config.state_dir, options, limits).await?);
+
         let node_id = manager.node_id();
         tracing::info!(node = %node_id, "cluster created");
         self.start_manager(Arc::clone(&manager), port).await;
@@ -485,25 +491,25 @@ impl Daemon {
     }
 
     /// Joins a cluster in the role that the token grants. Returns once this node is a voter or has
-    /// a worker session. After a timeout, it returns `false` and the join continues in the
-    /// background.
+    /// a worker session, or after a timeout.
     pub async fn join(
         &self,
         remote: String,
         token: Zeroizing<String>,
         availability: Availability,
         addresses: Addresses<'_>,
-    ) -> Result<(Role, bool), InitError> {
+    ) -> Result<JoinOutcome, InitError> {
         let _guard = self.role_change.lock().await;
 
         // A worker that has lost its managers may return to their restored cluster.
-        if let Some(worker) =
-            self.worker().filter(|worker| worker.session_status().through.is_none())
+        if let Some(worker) = self.worker()
+            && worker.session_status().through.is_none()
         {
             let description = self.manager_description(worker.addresses().local_addr);
             let options =
                 JoinOptions { remote, token, availability, description, returning: Some(worker) };
-            return Ok((Role::Worker, Box::pin(self.rejoin(options)).await?));
+            let is_complete = Box::pin(self.rejoin(options)).await?;
+            return Ok(JoinOutcome { role: Role::Worker, is_complete });
         }
 
         self.require_no_cluster()?;
@@ -518,13 +524,15 @@ impl Daemon {
                 tracing::info!(node = %manager.node_id(), "joined as a manager");
                 self.start_manager(Arc::clone(&manager), port).await;
                 let is_voter = manager.consensus().wait_until_voter(JOIN_TIMEOUT);
-                Ok((Role::Manager, timeout(JOIN_TIMEOUT, is_voter).await == Ok(true)))
+                let is_complete = timeout(JOIN_TIMEOUT, is_voter).await == Ok(true);
+                Ok(JoinOutcome { role: Role::Manager, is_complete })
             }
             JoinedNode::Worker(worker) => {
                 // Workers accept no connections.
                 drop(port);
                 tracing::info!(node = %worker.node_id(), "joined as a worker");
-                Ok((Role::Worker, self.start_worker_and_wait(*worker).await))
+                let is_complete = self.start_worker_and_wait(*worker).await;
+                Ok(JoinOutcome { role: Role::Worker, is_complete })
             }
         }
     }
@@ -606,8 +614,8 @@ impl Daemon {
             manager.consensus().stop().await;
         }
         // Abort the server, because other managers never close their connections.
-        running.port.abort();
-        running.port.await.ok();
+        running.server.abort();
+        running.server.await.ok();
         if let Some(manager) = manager {
             wait_until_released(manager).await;
         }

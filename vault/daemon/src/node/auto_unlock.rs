@@ -37,6 +37,7 @@ impl Daemon {
         self.config.limits.unlock_command.as_ref()?.failure()
     }
 
+    /// Retries the command with growing delays, until its key works or it is canceled.
     async fn auto_unlock(self: Arc<Self>, command: Arc<UnlockCommand>) {
         tracing::info!("running the unlock command");
         let mut delay = Duration::ZERO;
@@ -52,6 +53,7 @@ impl Daemon {
                 recovered = recovering => recovered,
             };
 
+            // This part cannot be canceled, so that a manager that is starting gets to finish.
             let unlocked = match recovered {
                 Ok(key) => self.unlock_with(&command, key).await,
                 Err(error) => Err(chain(&error)),
@@ -76,6 +78,8 @@ impl Daemon {
             Err(error) => return Err(chain(&error)),
         }
         command.record_unlock(key.version);
+
+        // No API call was made, so write the audit record that an operator's unlock would have.
         let actor = Actor {
             pid: std::process::id(),
             call: Call::ClusterUnlock.number(),
@@ -84,10 +88,8 @@ impl Daemon {
             note: Note::new("by the unlock command"),
             ..Actor::CLUSTER
         };
-        self.record_call(RecordedCall {
-            record: Record::new(self.wall_time(), actor, None),
-            key: None,
-        });
+        let record = Record::new(self.wall_time(), actor, None);
+        self.record_call(RecordedCall { record, key: None });
         Ok(())
     }
 }

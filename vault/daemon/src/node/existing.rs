@@ -10,7 +10,7 @@ use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_os::address;
 use tokio::time::timeout;
 
-use super::{CallError, Daemon, InitError, JOIN_TIMEOUT, join};
+use super::{CallError, Daemon, InitError, JOIN_TIMEOUT, JoinOutcome, join};
 
 /// The settings of this node that both requests have.
 #[derive(Clone, Copy)]
@@ -21,7 +21,8 @@ pub struct NodeSettings<'a> {
 }
 
 impl Daemon {
-    /// Returns whether this node is already a manager of such a cluster, and `false` if it is in none.
+    /// Returns `true` if this node is a manager of a cluster with these settings, and `false` if it
+    /// is in no cluster. Fails if anything differs.
     pub async fn has_cluster(
         &self,
         node: NodeSettings<'_>,
@@ -36,36 +37,22 @@ impl Daemon {
         self.compare_node(node, &local.addr)?;
         self.compare_availability(node)?;
 
-        let mut desired = Cluster::clone(&cluster);
-        desired.configure(settings);
-        let [old, new] = [&cluster.settings, &desired.settings];
-        let lifetimes = [&cluster, &desired].map(certificate_lifetime_secs);
-
-        let comparisons = [
-            ("autolock", cluster.wants_autolock() || !autolock),
-            ("the certificates' expiry", lifetimes[0] == lifetimes[1]),
-            ("the task history limit", old.tasks_kept() == new.tasks_kept()),
-            (
-                "the time to keep deleted secrets",
-                old.deleted_kept_secs() == new.deleted_kept_secs(),
-            ),
-            ("the API ports (see 'coffer cluster api')", old.api == new.api),
-        ];
-        match comparisons.into_iter().find(|(_, is_same)| !is_same) {
+        match find_difference(&cluster, autolock, settings) {
             None => Ok(true),
-            Some((setting, _)) => Err(InitError::Differs(format!(
+            Some(setting) => Err(InitError::Differs(format!(
                 "with another setting for {setting}: change it with 'coffer cluster update'"
             ))),
         }
     }
 
-    /// Returns this node's role and whether its join is complete, if it has already joined like this.
+    /// Returns the outcome of an earlier join like this one, or `None` if this node is in no
+    /// cluster. Fails if it has joined in another way.
     pub async fn has_joined(
         &self,
         node: NodeSettings<'_>,
         remote: &str,
         token: &str,
-    ) -> Result<Option<(Role, bool)>, InitError> {
+    ) -> Result<Option<JoinOutcome>, InitError> {
         let (role, membership, addr) = match (self.manager(), self.worker()) {
             (Ok(manager), _) => (Role::Manager, manager.membership(), manager.announced_address()),
             (Err(_), Some(worker)) => {
@@ -90,23 +77,22 @@ impl Daemon {
         }
         self.compare_node(node, &addr)?;
 
-        let is_done = async {
-            match (self.manager(), self.worker()) {
-                (Ok(manager), _) => manager.consensus().wait_until_voter(JOIN_TIMEOUT).await,
-                (Err(_), Some(worker)) => {
-                    worker.wait_for_session().await;
-                    true
-                }
-                (Err(_), None) => false,
-            }
-        };
-        let is_done = timeout(JOIN_TIMEOUT, is_done).await == Ok(true);
-
-        // A node learns its availability from the managers.
-        if is_done {
+        // A node learns its availability from the managers, so compare that only after the join.
+        let is_complete = timeout(JOIN_TIMEOUT, self.wait_until_joined()).await == Ok(true);
+        if is_complete {
             self.compare_availability(node)?;
         }
-        Ok(Some((role, is_done)))
+        Ok(Some(JoinOutcome { role, is_complete }))
+    }
+
+    /// Waits until this node is a voter or has a session, and returns whether that happened.
+    async fn wait_until_joined(&self) -> bool {
+        if let Ok(manager) = self.manager() {
+            return manager.consensus().wait_until_voter(JOIN_TIMEOUT).await;
+        }
+        let Some(worker) = self.worker() else { return false };
+        worker.wait_for_session().await;
+        true
     }
 
     fn compare_availability(&self, node: NodeSettings<'_>) -> Result<(), InitError> {
@@ -137,5 +123,29 @@ impl Daemon {
             return Err(InitError::Differs(text.to_owned()));
         }
         Ok(())
+    }
+}
+
+/// Names the first requested setting that the cluster does not have.
+fn find_difference(
+    cluster: &Cluster,
+    autolock: bool,
+    settings: SettingsChange,
+) -> Option<&'static str> {
+    let mut desired = cluster.clone();
+    desired.configure(settings);
+
+    if autolock && !cluster.wants_autolock() {
+        Some("autolock")
+    } else if certificate_lifetime_secs(cluster) != certificate_lifetime_secs(&desired) {
+        Some("the certificates' expiry")
+    } else if cluster.settings.tasks_kept() != desired.settings.tasks_kept() {
+        Some("the task history limit")
+    } else if cluster.settings.deleted_kept_secs() != desired.settings.deleted_kept_secs() {
+        Some("the time to keep deleted secrets")
+    } else if cluster.settings.api != desired.settings.api {
+        Some("the API ports (see 'coffer cluster api')")
+    } else {
+        None
     }
 }

@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use coffer_core::node::peer_set::{Exclusion, ProbeReply, exclusion};
 use coffer_core::time::Timestamp;
-use coffer_manager::{Manager, ManagerError, recovery};
+use coffer_manager::recovery::force_new_cluster::{
+    ForceNewClusterError, RecoveredState, force_new_cluster,
+};
+use coffer_manager::{Manager, ManagerError};
+use coffer_raft::RaftStatus;
 use tokio::time::{Instant, sleep};
 
-use super::{CallError, Daemon};
+use super::{CallError, Config, Daemon};
 
 /// How long a peer may keep reporting a leader that has just been lost.
 const STALE_LEADER_MAX: Duration = Duration::from_secs(5);
@@ -37,7 +41,7 @@ pub enum ForceError {
     #[error("cannot listen on the node port again")]
     Port(#[source] std::io::Error),
     #[error(transparent)]
-    Alone(#[from] recovery::force_new_cluster::ForceNewClusterError),
+    Alone(#[from] ForceNewClusterError),
     #[error(transparent)]
     Manager(#[from] ManagerError),
 }
@@ -76,6 +80,7 @@ impl Daemon {
         let mut others = Vec::new();
         for peer in manager.peers() {
             let addr = manager.dialer().address_of(peer.id.as_str()).unwrap_or(peer.addr);
+            // A reply with an unknown key can be matched to a peer only by its address.
             let is_known = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
             let has_unknown_key = !is_known && replies.iter().any(|reply| reply.addr == addr);
             others.push(ProbedManager {
@@ -87,40 +92,29 @@ impl Daemon {
             });
         }
 
-        let term = raft_status.term;
-        Ok(ForcePreview {
-            term,
-            last_index: raft_status.last_index,
-            at: view.state.clock(),
-            others,
-        })
+        let RaftStatus { term, last_index, .. } = raft_status;
+        Ok(ForcePreview { term, last_index, at: view.state.clock(), others })
     }
 
     /// Creates a new cluster from this manager's state. On failure, the manager restarts unchanged.
-    pub async fn force_new_cluster(
-        &self,
-    ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
+    pub async fn force_new_cluster(&self) -> Result<RecoveredState, ForceError> {
         let _guard = self.role_change.lock().await;
+        // Repeat the preview's checks, now that this node's role cannot change.
         self.preview_force().await?;
 
+        // Keep the unlock key, because the disk has to be opened again.
         let unlock_key =
             self.manager_to_recover()?.disk_lock().disk_key.unlock_key().map(|locked| locked.key);
         self.stop_manager_and_tasks().await;
 
-        let limits = || self.config.limits.clone();
-        let forced = recovery::force_new_cluster::force_new_cluster(
-            &self.config.state_dir,
-            unlock_key.as_ref(),
-            limits(),
-        )
-        .await;
+        let Config { state_dir, limits, .. } = &self.config;
+        let forced = force_new_cluster(state_dir, unlock_key.as_ref(), limits.clone()).await;
         let (manager, outcome) = match forced {
             Ok((manager, recovered)) => (manager, Ok(recovered)),
             Err(error) => {
-                let reopened =
-                    Manager::open_with(&self.config.state_dir, unlock_key.as_ref(), limits())
-                        .await?;
-                (reopened.ok_or(ForceError::NotInACluster)?, Err(error.into()))
+                let old =
+                    Manager::open_with(state_dir, unlock_key.as_ref(), limits.clone()).await?;
+                (old.ok_or(ForceError::NotInACluster)?, Err(error.into()))
             }
         };
 
@@ -163,6 +157,7 @@ async fn require_lost_quorum(manager: &Manager) -> Result<Vec<ProbeReply>, Force
             return Ok(replies);
         }
 
+        // The peer may not have noticed yet that its leader is gone, so ask again for a while.
         if Instant::now() >= deadline {
             let addr = reply_with_leader.addr.clone();
             return Err(ForceError::HasLeader { host: host_at(manager, &addr), addr });

@@ -162,7 +162,7 @@ pub(super) async fn preview(
     let digest = JoinToken::parse(token.trim()).map_err(JoinError::Token)?.root;
     let remote = HostPort::parse(remote, address::PORT)?;
 
-    let (contact, _) = contact_any(&remote, &remote.resolve().await?, digest).await?;
+    let contact = contact_any(&remote, &remote.resolve().await?, digest).await?;
     Ok((contact.cluster, client::ca::role_of_token(contact.channel, token).await?))
 }
 
@@ -192,25 +192,19 @@ async fn join_in(
     let token = JoinToken::parse(options.token.trim()).map_err(JoinError::Token)?;
     let csr = KeyAndCsr::generate(&entropy::source())?;
 
-    let mut record = None;
-    if let Some(worker) = &options.returning {
-        rollovers::copy(worker.dir(), dir.as_ref())?;
-        rollovers::append(
-            dir.as_ref(),
-            worker.membership(),
-            &worker.credentials()?.key,
-            csr.key.expose(),
-        )?;
-        record =
-            Some(RecordClaim { node: worker.node_id(), rollovers: rollovers::read(dir.as_ref()) });
-    }
+    let record = match &options.returning {
+        Some(worker) => Some(claim_record(worker, dir.as_ref(), &csr)?),
+        None => None,
+    };
 
-    let ((contact, roots), (claim, chain)) =
+    let Issued { contact, claim, chain } =
         obtain_certificate(&options, token.root, &csr, record.as_ref()).await?;
-    let credentials = Credentials { chain, key: Zeroizing::new(csr.key.expose().to_vec()), roots };
+    let key = Zeroizing::new(csr.key.expose().to_vec());
+    let credentials = Credentials { chain, key, roots: contact.roots.clone() };
     let node = NodeId::parse(&claim.node)?;
     let cluster = ClusterId::parse(&claim.cluster)?;
 
+    // A returning worker stays a worker, whatever role its certificate has.
     let channel = contact.dial(&credentials, cluster).await?;
     if claim.role == Role::Manager && record.is_none() {
         let files = enroll_manager(dir, node, credentials, channel, &options.description).await?;
@@ -218,15 +212,33 @@ async fn join_in(
     }
 
     let managers = list_managers(channel).await?;
+    let addr = options.description.addr.clone();
+    let files = new_worker_files(dir, cluster, node, credentials, addr, managers)?;
+    Ok(JoinedNode::Worker(Box::new(worker::create_worker(files).await?)))
+}
+
+/// Returns a returning worker's proof that its old record is its own: the chain of its keys, in
+/// which the current one signs the new one. The chain is also written to `dir`.
+fn claim_record(worker: &Worker, dir: &dyn Dir, csr: &KeyAndCsr) -> Result<RecordClaim, JoinError> {
+    rollovers::copy(worker.dir(), dir)?;
+    rollovers::append(dir, worker.membership(), &worker.credentials()?.key, csr.key.expose())?;
+    Ok(RecordClaim { node: worker.node_id(), rollovers: rollovers::read(dir) })
+}
+
+/// Assembles the files of a new worker that trusts `managers`, without writing them.
+fn new_worker_files(
+    dir: Arc<dyn Dir>,
+    cluster: ClusterId,
+    node: NodeId,
+    credentials: Credentials,
+    local_addr: String,
+    managers: Vec<ListedManager>,
+) -> Result<WorkerFiles, JoinError> {
     let membership = Membership { cluster, node, raft_id: NO_RAFT_ID, recovery_epoch: 0 };
-    let addresses = WorkerAddresses {
-        local_addr: options.description.addr.clone(),
-        managers: worker::peers(&managers),
-    };
+    let addresses = WorkerAddresses { local_addr, managers: worker::peers(&managers) };
     let disk_key = DiskKey::generate(entropy::fill)?;
     let trusted = TrustedManagers { electors: managers.clone(), managers };
-    let files = WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted };
-    Ok(JoinedNode::Worker(Box::new(worker::create_worker(files).await?)))
+    Ok(WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted })
 }
 
 /// Turns a promoted worker into a manager. Its files are written to a new directory, which then
@@ -241,10 +253,10 @@ pub(crate) async fn promote_to_manager(
     let home = home::at(state_dir).root()?;
     rollovers::copy(worker.dir(), home.subdir(DRAFT)?.as_ref())?;
 
+    // Try each manager until one admits this node, and keep the last error.
     let node = worker.node_id();
-    let addrs = worker.addresses().managers;
     let mut enrolled = Err(JoinError::InvalidResponse("no manager is known"));
-    for Peer { addr, .. } in addrs {
+    for Peer { addr, .. } in worker.addresses().managers {
         let dir = home.subdir(DRAFT)?;
         let credentials = worker.credentials()?;
         enrolled = match dial(worker.tls_client_config()?, &addr).await {
@@ -282,15 +294,11 @@ pub(crate) fn write_worker_files(
     coffer_manager::remove_draft(state_dir)?;
     let dir = home::at(state_dir).root()?.subdir(DRAFT)?;
     rollovers::copy(manager.disk_lock().dir.as_ref(), dir.as_ref())?;
-    let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
+
+    let Membership { cluster, node, .. } = manager.membership();
     let managers = other_managers(manager);
-    let addresses = WorkerAddresses {
-        local_addr: manager.announced_address(),
-        managers: worker::peers(&managers),
-    };
-    let disk_key = DiskKey::generate(entropy::fill)?;
-    let trusted = TrustedManagers { electors: managers.clone(), managers };
-    let files = WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted };
+    let addr = manager.announced_address();
+    let files = new_worker_files(dir, cluster, node, credentials, addr, managers)?;
     files.write()?;
     Ok(files)
 }
@@ -346,6 +354,8 @@ async fn enroll_manager(
         raft_id: admitted.raft_id,
         recovery_epoch: admitted.recovery_epoch,
     };
+
+    // With autolock on, the disk key is stored under the cluster's unlock key from the start.
     let disk_key = match admitted.locked {
         Some(locked) => DiskKey::generate_locked(entropy::fill, &locked.key, locked.version)?,
         None => DiskKey::generate(entropy::fill)?,
@@ -374,27 +384,18 @@ async fn obtain_certificate(
     digest: RootDigest,
     csr: &KeyAndCsr,
     record: Option<&RecordClaim>,
-) -> Result<((Contact, String), (Claim, String)), JoinError> {
+) -> Result<Issued, JoinError> {
     let remote = HostPort::parse(&options.remote, address::PORT)?;
     let addrs = remote.resolve().await?;
 
-    let attempt = async || {
-        let (contact, roots) = contact_any(&remote, &addrs, digest).await?;
-        if options
-            .returning
-            .as_ref()
-            .is_some_and(|worker| worker.membership().cluster.as_str() != contact.cluster)
-        {
-            return Err(JoinError::Refused(super::InitError::Exists.to_string()));
-        }
-        let issued =
-            request_certificate(contact.channel.clone(), options, &roots, csr, record).await?;
-        Ok(((contact, roots), issued))
-    };
     let mut attempts = Attempts(1);
     let start = Instant::now();
     loop {
-        match attempt().await {
+        let result = match contact_any(&remote, &addrs, digest).await {
+            Ok(contact) => request_certificate(contact, options, csr, record).await,
+            Err(error) => Err(error),
+        };
+        match result {
             Err(error @ JoinError::Broken(_)) => attempts.wait_to_retry(error).await?,
             // A busy manager serves new nodes last.
             Err(error @ JoinError::Dial { is_timeout: true, .. })
@@ -430,6 +431,15 @@ struct Contact {
     cluster: String,
     node: String,
     key: KeyDigest,
+    /// The cluster's root certificates, which match the token.
+    roots: String,
+}
+
+/// A new node's certificate, and the manager that issued it.
+struct Issued {
+    contact: Contact,
+    claim: Claim,
+    chain: String,
 }
 
 impl Contact {
@@ -471,7 +481,7 @@ async fn contact_any(
     remote: &HostPort,
     addrs: &[SocketAddr],
     digest: RootDigest,
-) -> Result<(Contact, String), JoinError> {
+) -> Result<Contact, JoinError> {
     let addrs: Vec<_> = addrs.iter().map(ToString::to_string).collect();
     let mut attempts: FuturesUnordered<_> =
         addrs.iter().map(|addr| first_contact(addr, digest)).collect();
@@ -494,7 +504,7 @@ async fn contact_any(
 
 /// Fetches the root bundle and checks it against the token's digest. Then verifies that the sender
 /// has a manager certificate from that root.
-async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, String), JoinError> {
+async fn first_contact(addr: &str, digest: RootDigest) -> Result<Contact, JoinError> {
     let dialed = dial_with_chain(coffer_tls::first_contact_config()?, addr, ANY_MANAGER).await;
     let (channel, server) = dialed.map_err(|error| dial_error(addr, &error))?;
     let root_info = client::ca::root(channel.clone()).await?;
@@ -506,11 +516,11 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
         return Err(JoinError::OtherRoot { addr: addr.to_owned() });
     }
 
+    // Compare the clocks first, because a wrong one would look like an invalid certificate.
     let local_secs = clock::now().secs();
     let secs = local_secs.abs_diff(remote_secs);
-    let is_ahead = local_secs > remote_secs;
     if secs > JOIN_CLOCKS_APART_SECS_MAX {
-        return Err(JoinError::Clock { secs, is_ahead });
+        return Err(JoinError::Clock { secs, is_ahead: local_secs > remote_secs });
     }
 
     let chain: Vec<&[u8]> = server.chain.iter().map(AsRef::as_ref).collect();
@@ -522,33 +532,35 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
     }
 
     let Claim { cluster, node, key, .. } = claim;
-    Ok((Contact { addr: addr.to_owned(), channel, cluster, node, key }, root_info.roots))
+    Ok(Contact { addr: addr.to_owned(), channel, cluster, node, key, roots: root_info.roots })
 }
 
-/// Requests a certificate for this node's key. Returns the certificate and the identity that it
-/// contains.
+/// Requests a certificate for this node's key, and verifies it.
 async fn request_certificate(
-    channel: Channel,
+    contact: Contact,
     options: &JoinOptions,
-    roots: &str,
     csr: &KeyAndCsr,
     record: Option<&RecordClaim>,
-) -> Result<(Claim, String), JoinError> {
-    let issued = client::ca::issue(
-        channel,
-        csr.request.clone(),
-        &options.token,
-        options.availability,
-        record,
-    )
-    .await?;
-    let der = pem_to_der(&issued.certificate)?;
+) -> Result<Issued, JoinError> {
+    // A worker may return only to its own cluster.
+    if let Some(worker) = &options.returning
+        && worker.membership().cluster.as_str() != contact.cluster
+    {
+        return Err(JoinError::Refused(super::InitError::Exists.to_string()));
+    }
+
+    let channel = contact.channel.clone();
+    let request = csr.request.clone();
+    let response =
+        client::ca::issue(channel, request, &options.token, options.availability, record).await?;
+
+    let der = pem_to_der(&response.certificate)?;
     let chain: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
-    let claim = verify_chain(&chain, roots, clock::now().secs())?;
-    if claim.node != issued.node_id || claim.key != csr.public.digest() {
+    let claim = verify_chain(&chain, &contact.roots, clock::now().secs())?;
+    if claim.node != response.node_id || claim.key != csr.public.digest() {
         return Err(JoinError::InvalidResponse("the certificate belongs to another node"));
     }
-    Ok((claim, issued.certificate))
+    Ok(Issued { contact, claim, chain: response.certificate })
 }
 
 async fn dial(config: Arc<ClientConfig>, addr: &str) -> Result<Channel, JoinError> {

@@ -84,11 +84,13 @@ impl Daemon {
             );
         }
 
+        // The manager closes its files only once its last reference is gone.
         drop(manager);
         self.stop_manager_and_tasks().await;
         self.forget_cluster().map(|()| is_removed)
     }
 
+    /// Deletes this node's cluster state, and empties its volumes.
     fn forget_cluster(&self) -> Result<(), LeaveError> {
         let state_dir = &self.config.state_dir;
         if let Some(volumes) = &self.config.volumes {
@@ -150,12 +152,15 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
             timeout(ROLE_CHANGE_TIMEOUT, wait_until_unreachable(manager, peers)).await.ok();
             return Ok(true);
         }
-        requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => {
-            requested.ok().transpose()?.is_some()
-        }
+        result = timeout(LEADER_TIMEOUT, request_demotion(manager)) => match result {
+            Ok(Ok(())) => true,
+            Ok(Err(error)) => return Err(error),
+            Err(_elapsed) => false,
+        },
         () = wait_until_removed(manager) => return Ok(true),
     };
 
+    // Without a leader, nobody can remove this manager, so it leaves unconfirmed.
     if !is_requested && manager.consensus().raft_status().leader.is_none() {
         return Ok(false);
     }

@@ -14,6 +14,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
+use super::port::NodePort;
 use super::{CallError, Daemon};
 
 /// An error from unlocking a manager. Docker's API turns some messages into Swarm's.
@@ -39,6 +40,7 @@ pub enum UnlockError {
 }
 
 /// This node's state while it is locked.
+#[derive(Default)]
 pub(super) struct LockedNode {
     is_locked: AtomicBool,
     /// Users who recently tried a wrong key. The lock is held during an attempt, so attempts run
@@ -52,14 +54,7 @@ pub(super) struct LockedNode {
 
 impl LockedNode {
     pub(super) fn new(is_locked: bool) -> Self {
-        let failed_attempts = AsyncMutex::default();
-        let calls = Mutex::new(VecDeque::new());
-        Self {
-            is_locked: AtomicBool::new(is_locked),
-            tried: failed_attempts,
-            calls,
-            cancel_command: Notify::new(),
-        }
+        Self { is_locked: AtomicBool::new(is_locked), ..Self::default() }
     }
 
     pub(super) fn is_locked(&self) -> bool {
@@ -137,37 +132,48 @@ impl Daemon {
             return Err(UnlockError::TooSoon);
         }
 
-        let mut record_failure = || {
-            if let Some(user) = user {
-                failed_attempts.insert(user, Instant::now());
-            }
-        };
-        let key = UnlockKey::parse(&text).inspect_err(|_| record_failure())?;
-        drop(text);
-
-        let port = self.bind_node_port().await.map_err(UnlockError::Port)?;
-        let limits = self.config.limits.clone();
-        let opened = Manager::open_with(&self.config.state_dir, Some(&key), limits).await;
-        drop(key);
-        let manager = match opened {
-            Ok(manager) => manager.ok_or(UnlockError::NotInACluster)?,
-            Err(ManagerError::DiskKey(DiskKeyError::WrongKey)) => {
-                record_failure();
-                tracing::warn!("a wrong unlock key was tried");
-                return Err(UnlockError::WrongKey);
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let result = self.open_locked(text).await;
+        if let Some(user) = user
+            && matches!(result, Err(UnlockError::Text(_) | UnlockError::WrongKey))
+        {
+            failed_attempts.insert(user, Instant::now());
+        }
+        let (manager, port) = result?;
 
         self.start_loaded_manager(manager, port).await;
         self.locked.set(false);
         tracing::info!("unlocked");
 
+        // The audit log is open now, so write the calls that arrived while it was locked.
         if let Ok(manager) = self.manager() {
             for call in self.locked.take_calls() {
                 manager.audit().record_call(call);
             }
         }
         Ok(())
+    }
+
+    /// Binds the node port, and opens the locked disk with a key. The key is wiped as early as
+    /// possible.
+    async fn open_locked(
+        &self,
+        text: Zeroizing<String>,
+    ) -> Result<(Manager, NodePort), UnlockError> {
+        let key = UnlockKey::parse(&text)?;
+        drop(text);
+
+        let port = self.bind_node_port().await.map_err(UnlockError::Port)?;
+        let limits = self.config.limits.clone();
+        let opened = Manager::open_with(&self.config.state_dir, Some(&key), limits).await;
+        drop(key);
+
+        match opened {
+            Ok(manager) => Ok((manager.ok_or(UnlockError::NotInACluster)?, port)),
+            Err(ManagerError::DiskKey(DiskKeyError::WrongKey)) => {
+                tracing::warn!("a wrong unlock key was tried");
+                Err(UnlockError::WrongKey)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 }

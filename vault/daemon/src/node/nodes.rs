@@ -33,22 +33,22 @@ impl Daemon {
             let (manager, view) = self.view().await?;
             let node = view.state.find_node(reference).map_err(coffer_manager::CallError::from)?;
             let update = Action::Node(NodeAction::Update(build_node_update(node, &change)?));
-            let id = node.id;
-            let name = node.name().to_owned();
-            let raft_id = node.raft_id;
-            let role_change = |role, index| RoleChange { id, name, index, raft_id, role };
+            manager.check_permission(&context, &update).await?;
+
+            // A caller that names a version or a request ID has to see a conflict itself.
             let may_retry =
                 change.expected.is_none() && context.request.is_none() && tries_left > 0;
 
-            manager.check_permission(&context, &update).await?;
-            match (change.role, node.raft_peer.demotion) {
-                (Some(Role::Worker), None) => {
-                    let quorum_check = manager.require_quorum_without(id).await;
+            match change.role {
+                // A new demotion must leave the other managers with a majority.
+                Some(Role::Worker) if node.raft_peer.demotion.is_none() => {
+                    let quorum_check = manager.require_quorum_without(node.id).await;
                     quorum_check.map_err(coffer_manager::CallError::from)?;
                 }
-                (Some(Role::Manager), _) if may_retry && view.state.must_finish_demotion(node) => {
+                Some(Role::Manager) if may_retry && view.state.must_finish_demotion(node) => {
                     drop(manager);
-                    self.await_role(role_change(Role::Worker, view.state.index())).await?;
+                    self.await_role(RoleChange::new(node, Role::Worker, view.state.index()))
+                        .await?;
                     continue;
                 }
                 _ => {}
@@ -60,10 +60,12 @@ impl Daemon {
                 )) if may_retry => continue,
                 changed => changed?,
             };
-            drop((manager, view));
 
-            if let Some(role) = change.role {
-                self.await_role(role_change(role, changed.index)).await?;
+            // Release the manager before waiting, because it may be the one that is being demoted.
+            let role_change = change.role.map(|role| RoleChange::new(node, role, changed.index));
+            drop((manager, view));
+            if let Some(role_change) = role_change {
+                self.await_role(role_change).await?;
             }
             return Ok(changed);
         }

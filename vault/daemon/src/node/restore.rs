@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use coffer_agent::volumes::Volumes;
 use coffer_agent::worker::WorkerControl;
 use coffer_manager::recovery::backup::{Contents, Header};
 use coffer_manager::{ClusterInitOptions, OpenedUnlockKey, recovery};
@@ -55,10 +54,14 @@ impl Daemon {
         let recovery_epoch = manager.membership().recovery_epoch;
         tracing::info!(node = %node_id, cluster = %header.cluster, "cluster restored from a backup");
 
+        // Turn the driver back on if the backup says that this node had it on.
         let served_docker = manager.consensus().with_state(|state| {
             state.volume_report(node_id).is_some_and(|report| report.serves_docker)
         });
-        if served_docker && let Some(Err(error)) = self.volumes().map(Volumes::enable) {
+        if served_docker
+            && let Some(volumes) = self.volumes()
+            && let Err(error) = volumes.enable()
+        {
             tracing::error!(%error, "cannot serve volumes to Docker");
         }
 

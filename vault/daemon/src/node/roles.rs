@@ -7,7 +7,7 @@ use std::time::Duration;
 use coffer_core::id::NodeId;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::membership::Blocker;
-use coffer_core::node::{NodeStatus, Role};
+use coffer_core::node::{Node, NodeStatus, Role};
 #[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_manager::Manager;
@@ -39,13 +39,20 @@ pub enum RoleError {
 
 /// A role change that was committed to a node's record.
 pub(super) struct RoleChange {
-    pub id: NodeId,
-    pub name: String,
+    id: NodeId,
+    name: String,
     /// The log index of the change.
-    pub index: u64,
+    index: u64,
     /// The node's Raft ID before the change.
-    pub raft_id: Option<u64>,
-    pub role: Role,
+    raft_id: Option<u64>,
+    role: Role,
+}
+
+impl RoleChange {
+    /// Describes a change to `node`, which is its record from before the change.
+    pub(super) fn new(node: &Node, role: Role, index: u64) -> Self {
+        Self { id: node.id, name: node.name().to_owned(), index, raft_id: node.raft_id, role }
+    }
 }
 
 impl Daemon {
@@ -63,9 +70,11 @@ impl Daemon {
         while !self.has_role(&change)? {
             let is_late = Instant::now() >= deadline;
             if is_late {
+                // Allow more time while a new manager is still receiving the cluster's data.
                 let remaining = self.time_left_to_copy(change.id).await;
                 deadline = last_deadline.min(Instant::now() + remaining);
             }
+            // Asking about the copy takes time, so check the role once more before giving up.
             if is_late && Instant::now() >= deadline && !self.has_role(&change)? {
                 return Err(self.role_timeout_error(change).await.into());
             }

@@ -27,6 +27,7 @@ impl Daemon {
             hidden_paths.extend(self.config.confiner.mounts());
             hidden_paths.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
         }
+
         AgentSetup {
             delivery: Arc::clone(&self.delivery),
             logs: self.logs.clone(),
@@ -55,12 +56,8 @@ impl Daemon {
         match &mut *self.agent.lock() {
             Some(agent) => agent.set_role(Some(role)),
             slot @ None => {
-                *slot = Some(AgentHandle::start(
-                    &self.tasks,
-                    role,
-                    self.setup(),
-                    self.take_inherited(),
-                ));
+                let setup = self.setup();
+                *slot = Some(AgentHandle::start(&self.tasks, role, setup, self.take_inherited()));
             }
         }
     }

@@ -152,6 +152,7 @@ async fn watch_for_demotion(daemon: Weak<Daemon>, manager: Arc<Manager>) {
     }
 }
 
+/// Runs the worker role until it is stopped, or until this node has become a manager.
 async fn run_worker(
     daemon: Weak<Daemon>,
     worker: Arc<Worker>,
@@ -167,20 +168,20 @@ async fn run_worker(
     let Some(mut info) = info else { return };
 
     loop {
-        let ended = tokio::select! {
-            ended = maintain_session(&worker, &mut info, &mut control) => ended,
+        // Only the session ever ends. The other two loops run alongside it.
+        let exit = tokio::select! {
+            exit = maintain_session(&worker, &mut info, &mut control) => exit,
             () = renew_certificate_loop(&worker) => return,
             () = refresh_managers_loop(&worker) => return,
         };
-
-        let Some(daemon) = daemon.upgrade().filter(|_| ended == LoopExit::Promoted) else { return };
-        match daemon.become_manager(&worker).await {
-            Ok(()) => return,
-            Err(error) => {
-                let error = coffer_os::error_chain::chain(&error);
-                tracing::warn!(error, "this worker could not be promoted yet; retrying");
-            }
+        if exit == LoopExit::Stopped {
+            return;
         }
+
+        let Some(daemon) = daemon.upgrade() else { return };
+        let Err(error) = daemon.become_manager(&worker).await else { return };
+        let error = coffer_os::error_chain::chain(&error);
+        tracing::warn!(error, "this worker could not be promoted yet; retrying");
 
         drop(daemon);
         sleep(RETRY).await;

@@ -184,16 +184,16 @@ impl Cluster for Daemon {
             Some(existing) => existing,
             None => self.join(remote, token, availability, addresses).await,
         };
-        let (role, is_done) = joined.map_err(|error| errors::init_status(&error))?;
+        let outcome = joined.map_err(|error| errors::init_status(&error))?;
         enable(volumes.filter(|_| !is_unchanged));
 
-        let is_done = is_done || wait_while_copying(self).await;
+        let is_done = outcome.is_complete || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
             (Err(_), Some(worker)) => worker.node_id().to_string(),
             (Err(_), None) => return Err(Status::aborted(JOIN_CANCELED)),
         };
-        let role = match role {
+        let role = match outcome.role {
             Role::Worker => NodeRole::Worker,
             Role::Manager => NodeRole::Manager,
         };
