@@ -180,22 +180,9 @@ impl Engine {
 
     /// Returns the host ports that a running container publishes.
     pub async fn ports(&self, container: &str) -> Result<Vec<Port>, LocalError> {
-        let to_port = |port: ListedPort| {
-            let protocol = Protocol::parse_word(&port.r#type)?;
-            Some(Port {
-                protocol,
-                target: port.private_port,
-                published: port.public_port?,
-                is_mesh: false,
-            })
-        };
         let listed = self.list("", json!({"id": [container]})).await?.into_iter().next();
-        Ok(listed
-            .and_then(|container| container.ports)
-            .into_iter()
-            .flatten()
-            .filter_map(to_port)
-            .collect())
+        let ports = listed.and_then(|container| container.ports).unwrap_or_default();
+        Ok(ports.into_iter().filter_map(published_port).collect())
     }
 
     async fn list(
@@ -287,16 +274,14 @@ impl Engine {
         containers: &[&str],
         now: Timestamp,
     ) -> Result<BTreeMap<String, StopRequest>, LocalError> {
-        /// `SIGHUP`, `SIGUSR1` and `SIGUSR2`, with which people ask for a reload.
-        const RELOADS: [&str; 3] = ["1", "10", "12"];
-
         // Each event repeats its container's labels, so ask for no others. A short ID is enough.
         let ids: Vec<_> = containers.iter().map(|id| id.get(..12).unwrap_or(id)).collect();
         if ids.is_empty() {
             return Ok(BTreeMap::new());
         }
 
-        // A `kill` comes first, but only if there is a process.
+        // A stop begins with a `kill` event, but only if there is a process. `until` makes the
+        // engine end its response instead of waiting for more events.
         let events = ["start", "kill", "stop"];
         let filters = json!({"type": ["container"], "event": events, "container": ids}).to_string();
         let path = format!(
@@ -309,20 +294,7 @@ impl Engine {
         let body =
             self.local.fetch(Method::GET, &path, empty_body, ENGINE_RESPONSE_TIMEOUT).await?;
 
-        let mut started = BTreeSet::new();
-        let mut requests = BTreeMap::new();
-        let events = serde_json::Deserializer::from_slice(&body).into_iter();
-        for Event { action, actor, time_ns } in events.map_while(Result::ok) {
-            let signal = actor.attributes.get("signal");
-            if action == "start" {
-                started.insert(actor.id);
-            } else if signal.is_none_or(|signal| !RELOADS.contains(&signal.as_str())) {
-                let at = Timestamp::from_nanos(time_ns);
-                let is_of_inherited_run = !started.contains(&actor.id);
-                requests.insert(actor.id, StopRequest { at, is_of_inherited_run });
-            }
-        }
-        Ok(requests)
+        Ok(parse_stop_requests(&body))
     }
 
     /// Returns the names of a driver's volumes.
@@ -370,6 +342,12 @@ impl Engine {
     }
 }
 
+/// Converts a listed port, unless it is only exposed or has an unknown protocol.
+fn published_port(port: ListedPort) -> Option<Port> {
+    let protocol = Protocol::parse_word(&port.r#type)?;
+    Some(Port { protocol, target: port.private_port, published: port.public_port?, is_mesh: false })
+}
+
 /// Selects the containers that use a driver's volumes.
 fn filter_holders(
     engine: EngineKind,
@@ -378,26 +356,44 @@ fn filter_holders(
 ) -> Vec<ContainerHolder> {
     let owner = if engine == EngineKind::Podman { Owner::Podman } else { Owner::Docker };
 
-    let to_user = |ListedContainer { id, state, names, labels, mounts, .. }| {
+    let mut holders = Vec::new();
+    for ListedContainer { id, state, names, labels, mounts, .. } in containers {
         // A link from another container appears as a second name, prefixed with that container's
         // name.
         let mut names = names.iter().flatten().filter_map(|name| name.strip_prefix('/'));
-        let name = names.find(|name| !name.contains('/'))?;
+        let Some(name) = names.find(|name| !name.contains('/')) else { continue };
         let name = ContainerName { owner, name }.to_string();
 
-        let mounts = mounts?.into_iter().filter(|mount| mount.driver == driver);
+        let mounts = mounts.into_iter().flatten().filter(|mount| mount.driver == driver);
         let volumes: Vec<_> = mounts.map(|mount| mount.name).collect();
-        let labels = labels.unwrap_or_default();
-        (!volumes.is_empty()).then_some(ContainerHolder {
-            engine,
-            id,
-            name,
-            volumes,
-            state,
-            labels,
-        })
-    };
-    containers.into_iter().filter_map(to_user).collect()
+        if !volumes.is_empty() {
+            let labels = labels.unwrap_or_default();
+            holders.push(ContainerHolder { engine, id, name, volumes, state, labels });
+        }
+    }
+    holders
+}
+
+/// Finds each container's latest request to stop in a stream of events, oldest first.
+fn parse_stop_requests(body: &[u8]) -> BTreeMap<String, StopRequest> {
+    /// `SIGHUP`, `SIGUSR1` and `SIGUSR2`, with which people ask for a reload.
+    const RELOADS: [&str; 3] = ["1", "10", "12"];
+
+    let mut started = BTreeSet::new();
+    let mut requests = BTreeMap::new();
+    let events = serde_json::Deserializer::from_slice(body).into_iter();
+    for Event { action, actor, time_ns } in events.map_while(Result::ok) {
+        let signal = actor.attributes.get("signal");
+        let is_reload = signal.is_some_and(|signal| RELOADS.contains(&signal.as_str()));
+        if action == "start" {
+            started.insert(actor.id);
+        } else if !is_reload {
+            let at = Timestamp::from_nanos(time_ns);
+            let is_of_inherited_run = !started.contains(&actor.id);
+            requests.insert(actor.id, StopRequest { at, is_of_inherited_run });
+        }
+    }
+    requests
 }
 
 /// Checks one line of an image pull's progress output, and fails if the line reports an error. A

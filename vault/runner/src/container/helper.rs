@@ -27,6 +27,8 @@ use crate::notification::{Notification, has_handler, shell};
 use crate::task::TaskMounts;
 
 const KILL: i32 = 9;
+/// The exit code with which Docker reports that it could not run a command.
+const EXEC_FAILED: i32 = 125;
 
 /// An error that prevented a container from starting or forced its removal.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +91,8 @@ fn decode_begin(begin: Message) -> Result<(Plan, String, TaskMounts), HelperErro
     Ok((plan, registry, TaskMounts { secrets, configs: descriptors.next() }))
 }
 
+/// Creates the container, starts it once the daemon says so, and watches it. Returns `None` if the
+/// daemon abandons it first.
 async fn run_container(
     daemon: &Arc<AsyncChannel>,
     engine: &Engine,
@@ -102,6 +106,7 @@ async fn run_container(
         _ = daemon.receive() => return Ok(None),
     };
 
+    // Without a health check of its own, the task uses its image's.
     let mut plan = plan.clone();
     if plan.test.is_empty() {
         plan.test = health_check_command(&check);
@@ -110,8 +115,9 @@ async fn run_container(
     let report = Report::Created { container: container.clone(), warnings, check };
     daemon.send(&report.encode()).await.ok();
 
-    let message = daemon.receive().await.ok().flatten();
-    if message.is_none_or(|message| Request::decode(&message.bytes) != Ok(Request::Go)) {
+    // The daemon first has to admit the container to its files.
+    let Ok(Some(message)) = daemon.receive().await else { return Ok(None) };
+    if Request::decode(&message.bytes) != Ok(Request::Go) {
         return Ok(None);
     }
 
@@ -121,7 +127,18 @@ async fn run_container(
         _ = daemon.receive() => return Ok(None),
     };
     daemon.send(&Report::Ready { init_pid }.encode()).await.ok();
-    watch(daemon, engine, &plan, container, init_pid).await
+
+    let running = RunningContainer {
+        daemon,
+        engine,
+        plan: &plan,
+        id: &container,
+        init_pid,
+        kill_at: None,
+        probe_exec: None,
+        notify_exec: None,
+    };
+    running.watch().await
 }
 
 /// A container that has been created but not started.
@@ -134,23 +151,14 @@ struct CreatedContainer {
     staged: StagedMounts,
 }
 
+/// Creates the container, with its files staged where the engine can mount them.
 async fn create(
     engine: &Engine,
     plan: &Plan,
     registry: String,
     mounts: TaskMounts,
 ) -> Result<CreatedContainer, HelperError> {
-    let path = format!("/images/{}/json", plan.image());
-    let image = match engine.local.call(Method::GET, &path, None).await {
-        Err(error) if error.is_not_found() => {
-            let pull_error = |source| HelperError::Pull { image: plan.image(), source };
-            engine.pull(&plan.repository, &plan.tag, &registry).await.map_err(pull_error)?;
-            engine.local.call(Method::GET, &path, None).await?
-        }
-        response => response?,
-    };
-    drop(registry);
-
+    let image = inspect_or_pull(engine, plan, registry).await?;
     let mut check =
         if plan.uses_image_test { image["Config"]["Healthcheck"].clone() } else { Value::Null };
 
@@ -173,11 +181,30 @@ async fn create(
 
     let warnings = response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let mut warnings = warnings.collect::<Vec<_>>();
+
+    // The check has to fit in one report to the daemon.
     if check.to_string().len() > CHECK_BYTES_MAX {
         warnings.push("the image's health check is too long to be used");
         check = Value::Null;
     }
     Ok(CreatedContainer { container, warnings: warnings.join("; "), check, staged })
+}
+
+/// Returns the engine's description of the image, which it pulls first if necessary.
+async fn inspect_or_pull(
+    engine: &Engine,
+    plan: &Plan,
+    registry: String,
+) -> Result<Value, HelperError> {
+    let path = format!("/images/{}/json", plan.image());
+    match engine.local.call(Method::GET, &path, None).await {
+        Err(error) if error.is_not_found() => {}
+        response => return Ok(response?),
+    }
+
+    let pulled = engine.pull(&plan.repository, &plan.tag, &registry).await;
+    pulled.map_err(|source| HelperError::Pull { image: plan.image(), source })?;
+    Ok(engine.local.call(Method::GET, &path, None).await?)
 }
 
 /// Starts the container. Returns its init PID, or 0 if it has already exited.
@@ -193,64 +220,119 @@ async fn start(engine: &Engine, container: &str, staged: StagedMounts) -> Result
     Ok(pid.ok_or(LocalError::Missing("a container PID"))?)
 }
 
-/// Handles requests until the container exits or the daemon abandons it.
-async fn watch(
-    daemon: &Arc<AsyncChannel>,
-    engine: &Engine,
-    plan: &Plan,
-    container: String,
+/// A container that has been started.
+struct RunningContainer<'a> {
+    daemon: &'a Arc<AsyncChannel>,
+    engine: &'a Engine,
+    plan: &'a Plan,
+    id: &'a str,
     init_pid: u32,
-) -> Result<Option<TaskEnd>, HelperError> {
-    let output = tokio::spawn(output::copy(engine.clone(), container.clone(), plan.has_tty()));
-    let mut exit = pin!(wait_for_exit(engine, &container));
-    let mut deadline = None::<Instant>;
-    let mut probe_exec = None;
-    let mut notify_exec = None;
+    /// When the grace period of a stop request ends.
+    kill_at: Option<Instant>,
+    /// The exec IDs of the latest health check, and of the latest notification's command.
+    probe_exec: Option<String>,
+    notify_exec: Option<String>,
+}
 
-    let code = loop {
-        let kill_at = deadline.unwrap_or_else(Instant::now);
-        tokio::select! {
-            code = &mut exit => break code?,
-            () = sleep_until(kill_at), if deadline.is_some() => {
-                // Retry if the engine is temporarily unavailable.
-                let killed = engine.signal(&container, KILL).await;
-                deadline = killed.is_err().then(|| Instant::now() + RETRY_DELAY);
-            }
-            message = daemon.receive() => {
-                let Ok(Some(message)) = message else { return Ok(None) };
-                match Request::decode(&message.bytes).map_err(|_| HelperError::Message)? {
-                    // Ignore errors: if the container has exited, that is reported separately.
-                    Request::Signal { signal } => {
-                        engine.signal(&container, signal).await.ok();
-                    }
-                    Request::Stop { signal, grace_ms } => {
-                        engine.signal(&container, signal).await.ok();
-                        let requested = Instant::now().checked_add(Duration::from_millis(grace_ms));
-                        deadline = deadline.into_iter().chain(requested).min();
-                    }
-                    Request::Probe { number } => {
-                        let to_report = move |end| Report::Probed { number, end };
-                        probe_exec = start_exec(daemon, engine, &container, &plan.test, to_report).await.ok();
-                    }
-                    Request::EndProbe => drop(kill_exec(engine, &container, probe_exec.take()).await),
-                    Request::Notify { number, notification } => {
-                        // A command that a previous daemon started may still be running.
-                        kill_exec(engine, &container, notify_exec.take()).await.ok();
-                        notify_exec = notify(daemon, engine, (&container, init_pid), number, notification).await;
-                    }
-                    Request::EndNotify => drop(kill_exec(engine, &container, notify_exec.take()).await),
-                    Request::Unknown => {}
-                    Request::Begin | Request::Mapped | Request::Go => {
-                        return Err(HelperError::Message);
-                    }
+impl RunningContainer<'_> {
+    /// Handles requests until the container exits. Returns `None` if the daemon abandons it first.
+    async fn watch(mut self) -> Result<Option<TaskEnd>, HelperError> {
+        let Self { daemon, engine, plan, id, .. } = self;
+        let output = tokio::spawn(output::copy(engine.clone(), id.to_owned(), plan.has_tty()));
+        let mut exit = pin!(wait_for_exit(engine, id));
+
+        let code = loop {
+            tokio::select! {
+                code = &mut exit => break code?,
+                () = sleep_until(self.kill_at.unwrap_or_else(Instant::now)), if self.kill_at.is_some() => {
+                    // Retry if the engine is temporarily unavailable.
+                    let is_killed = engine.signal(id, KILL).await.is_ok();
+                    self.kill_at = if is_killed { None } else { Some(Instant::now() + RETRY_DELAY) };
+                }
+                message = daemon.receive() => {
+                    let Ok(Some(message)) = message else { return Ok(None) };
+                    self.handle_request(&message).await?;
                 }
             }
-        }
-    };
+        };
 
-    // Wait for the remaining output.
-    timeout(OUTPUT_END_MAX, output).await.ok();
-    Ok(Some(TaskEnd::Exited(code)))
+        // Wait for the remaining output.
+        timeout(OUTPUT_END_MAX, output).await.ok();
+        Ok(Some(TaskEnd::Exited(code)))
+    }
+
+    /// Handles one request. The engine's errors are ignored, because they usually mean that the
+    /// container has exited, which is reported separately.
+    async fn handle_request(&mut self, message: &Message) -> Result<(), HelperError> {
+        let Self { engine, plan, id, .. } = *self;
+        match Request::decode(&message.bytes).map_err(|_| HelperError::Message)? {
+            Request::Signal { signal } => drop(engine.signal(id, signal).await),
+            Request::Stop { signal, grace_ms } => {
+                engine.signal(id, signal).await.ok();
+                // A later request can only shorten the grace period.
+                let requested = Instant::now().checked_add(Duration::from_millis(grace_ms));
+                self.kill_at = self.kill_at.into_iter().chain(requested).min();
+            }
+            Request::Probe { number } => {
+                let to_report = move |end| Report::Probed { number, end };
+                self.probe_exec = self.start_exec(&plan.test, to_report).await;
+            }
+            Request::EndProbe => drop(kill_exec(engine, id, self.probe_exec.take()).await),
+            Request::Notify { number, notification } => {
+                // A command that a previous daemon started may still be running.
+                kill_exec(engine, id, self.notify_exec.take()).await.ok();
+                self.notify_exec = self.notify(number, notification).await;
+            }
+            Request::EndNotify => drop(kill_exec(engine, id, self.notify_exec.take()).await),
+            Request::Unknown => {}
+            Request::Begin | Request::Mapped | Request::Go => return Err(HelperError::Message),
+        }
+        Ok(())
+    }
+
+    /// Notifies the container's program, and reports the outcome. Returns the exec ID of a command.
+    async fn notify(&self, number: u32, notification: Notification) -> Option<String> {
+        let to_report = move |end| Report::Notified { number, end };
+        let code = match notification {
+            Notification::Command(line) => return self.start_exec(&shell(line), to_report).await,
+            Notification::HandledSignal(signal) if !has_handler(self.init_pid, signal) => {
+                Notification::NO_HANDLER
+            }
+            Notification::Signal(signal) | Notification::HandledSignal(signal) => {
+                self.engine.signal(self.id, signal).await.map_or(Notification::NOT_SENT, |()| 0)
+            }
+        };
+        self.daemon.send(&to_report(TaskEnd::Exited(code)).encode()).await.ok();
+        None
+    }
+
+    /// Starts a command inside the container, and reports the result when it exits. Returns its
+    /// exec ID, or `None` if it could not be started.
+    async fn start_exec(
+        &self,
+        command: &[String],
+        to_report: impl Fn(TaskEnd) -> Report + Send + 'static,
+    ) -> Option<String> {
+        let path = format!("/containers/{}/exec", self.id);
+        let body = json!({"Cmd": command, "AttachStdout": true, "AttachStderr": true});
+        let response = self.engine.local.call(Method::POST, &path, Some(body)).await;
+        let Some(exec) = response.as_ref().ok().and_then(|response| response["Id"].as_str()) else {
+            // The container or the engine is stopping. A command that cannot start counts as
+            // failed.
+            self.daemon.send(&to_report(TaskEnd::Exited(EXEC_FAILED)).encode()).await.ok();
+            return None;
+        };
+
+        let daemon = Arc::clone(self.daemon);
+        let engine = self.engine.clone();
+        let exec_id = exec.to_owned();
+        tokio::spawn(async move {
+            let code = wait_for_exec(&engine, &exec_id).await.unwrap_or(EXEC_FAILED);
+            let report = to_report(TaskEnd::Exited(code));
+            daemon.send(&report.encode()).await.ok();
+        });
+        Some(exec.to_owned())
+    }
 }
 
 /// Waits for the container to exit, even across engine restarts.
@@ -286,63 +368,6 @@ async fn request_exit_code(engine: &Engine, container: &str) -> Result<i32, Loca
     let exit_info: Value = serde_json::from_slice(&text)?;
     let code = exit_info["StatusCode"].as_i64().and_then(|code| i32::try_from(code).ok());
     code.ok_or(LocalError::Missing("an exit code"))
-}
-
-/// Notifies the container's program, and reports the outcome. Returns the exec ID of a command.
-async fn notify(
-    daemon: &Arc<AsyncChannel>,
-    engine: &Engine,
-    (container, init_pid): (&str, u32),
-    number: u32,
-    notification: Notification,
-) -> Option<String> {
-    let to_report = move |end| Report::Notified { number, end };
-    let code = match notification {
-        Notification::Command(line) => {
-            return start_exec(daemon, engine, container, &shell(line), to_report).await.ok();
-        }
-        Notification::HandledSignal(signal) if !has_handler(init_pid, signal) => {
-            Notification::NO_HANDLER
-        }
-        Notification::Signal(signal) | Notification::HandledSignal(signal) => {
-            engine.signal(container, signal).await.map_or(Notification::NOT_SENT, |()| 0)
-        }
-    };
-    daemon.send(&to_report(TaskEnd::Exited(code)).encode()).await.ok();
-    None
-}
-
-/// Starts a command inside the container, and reports the result when it exits.
-async fn start_exec(
-    daemon: &Arc<AsyncChannel>,
-    engine: &Engine,
-    container: &str,
-    command: &[String],
-    to_report: impl Fn(TaskEnd) -> Report + Send + 'static,
-) -> Result<String, LocalError> {
-    let body = json!({"Cmd": command, "AttachStdout": true, "AttachStderr": true});
-    let response =
-        engine.local.call(Method::POST, &format!("/containers/{container}/exec"), Some(body)).await;
-    let exec = match response.map(|response| response["Id"].as_str().map(str::to_owned)) {
-        Ok(Some(exec)) => exec,
-        failure => {
-            // The container or the engine is stopping. A command that cannot start counts as
-            // failed.
-            let end = TaskEnd::Exited(125);
-            daemon.send(&to_report(end).encode()).await.ok();
-            return Err(failure.err().unwrap_or(LocalError::Missing("an exec ID")));
-        }
-    };
-
-    let daemon = Arc::clone(daemon);
-    let engine = engine.clone();
-    let exec_id = exec.clone();
-    tokio::spawn(async move {
-        let code = wait_for_exec(&engine, &exec_id).await.unwrap_or(125);
-        let report = to_report(TaskEnd::Exited(code));
-        daemon.send(&report.encode()).await.ok();
-    });
-    Ok(exec)
 }
 
 async fn wait_for_exec(engine: &Engine, exec: &str) -> Result<i32, LocalError> {

@@ -25,32 +25,33 @@ pub fn monitor_engine(engine: Option<Engine>) -> watch::Receiver<Option<Timestam
 async fn ping_loop(engine: Engine, silent_since: watch::Sender<Option<Timestamp>>) {
     let mut last_response = None::<Instant>;
     loop {
-        let error = engine.ping().await.err();
-        if error.is_none() {
+        let result = engine.ping().await;
+        let was_silent = silent_since.borrow().is_some();
+        let silence = last_response.map(|time| time.elapsed());
+        if result.is_ok() {
             last_response = Some(Instant::now());
         }
 
-        let elapsed = last_response.map(|time| time.elapsed());
-        let was_silent = silent_since.borrow().is_some();
-        match error {
-            None if was_silent => {
+        match result {
+            Ok(()) if was_silent => {
                 tracing::info!(
                     "the Docker Engine is responding: this node accepts containers again"
                 );
                 silent_since.send_replace(None);
             }
-            Some(error) if !was_silent && is_silent(elapsed) => {
+            Err(error) if !was_silent && is_silent(silence) => {
                 let error = coffer_os::error_chain::chain(&error);
                 tracing::warn!(
                     error,
                     "the Docker Engine is not responding: this node accepts no containers until it recovers"
                 );
-                let elapsed = elapsed.unwrap_or_default().as_nanos();
-                let elapsed_ns = saturate::<u64>(elapsed);
-                let since = clock::now().nanos().saturating_sub(elapsed_ns);
+
+                // The silence began with the last response, not with this failure.
+                let silence_ns = saturate::<u64>(silence.unwrap_or_default().as_nanos());
+                let since = clock::now().nanos().saturating_sub(silence_ns);
                 silent_since.send_replace(Some(Timestamp::from_nanos(since)));
             }
-            None | Some(_) => {}
+            Ok(()) | Err(_) => {}
         }
 
         tokio::select! {

@@ -91,8 +91,9 @@ impl Engine {
             return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
         }
 
-        let mut used_subnets =
-            parse_on_link_subnets(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
+        // Avoid the host's own subnets too, or the bridge would take over their routes.
+        let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+        let mut used_subnets = parse_on_link_subnets(&routes);
         used_subnets.extend(existing.into_iter().flat_map(EngineNetwork::subnets));
         let subnet =
             pool.free_subnet(&used_subnets).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
@@ -107,8 +108,8 @@ impl Engine {
         self.local
             .call(Method::POST, "/networks/create", Some(body))
             .await
-            .map(drop)
-            .map_err(engine_error)
+            .map_err(engine_error)?;
+        Ok(())
     }
 
     /// Attaches a container to an additional network before it starts.

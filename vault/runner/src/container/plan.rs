@@ -107,31 +107,24 @@ impl Plan {
 /// Builds the request that creates the container. The engine's restart policy is disabled, because
 /// the cluster decides whether to replace a task.
 fn build_create_request(spec: &ContainerSpec, has_configs: bool) -> Value {
-    let [secrets, configs] = Plan::staged_paths(&spec.staging_dir);
-    let bind = |source: &Path, target: &str| {
-        json!({
-            "Type": "bind",
-            "Source": source.to_string_lossy(),
-            "Target": target,
-            "ReadOnly": true,
-            "BindOptions": {"Propagation": "rprivate"},
-        })
-    };
-
     let mut body = match &spec.settings {
         Value::Object(settings) => settings.clone(),
         _ => Map::new(),
     };
 
     let mut host = body.remove("HostConfig").unwrap_or_else(|| json!({}));
-    let mut mounts = vec![bind(&secrets, SECRETS)];
-    mounts.extend(has_configs.then(|| bind(&configs, CONFIGS)));
+    let [secrets, configs] = Plan::staged_paths(&spec.staging_dir);
+    let mut mounts = vec![read_only_bind(&secrets, SECRETS)];
+    if has_configs {
+        mounts.push(read_only_bind(&configs, CONFIGS));
+    }
     mounts.extend(host["Mounts"].as_array().into_iter().flatten().cloned());
     host["Mounts"] = mounts.into();
     host["RestartPolicy"] = json!({"Name": "no"});
     body.insert("HostConfig".to_owned(), host);
 
-    body.insert("Image".to_owned(), image_name(&spec.image.0, &spec.image.1).into());
+    let (repository, tag) = &spec.image;
+    body.insert("Image".to_owned(), image_name(repository, tag).into());
     body.insert("Env".to_owned(), json!(spec.env));
     body.insert("Labels".to_owned(), json!(spec.labels));
     body.insert("User".to_owned(), json!(spec.user));
@@ -152,6 +145,16 @@ fn build_create_request(spec: &ContainerSpec, has_configs: bool) -> Value {
     }
 
     Value::Object(body)
+}
+
+fn read_only_bind(source: &Path, target: &str) -> Value {
+    json!({
+        "Type": "bind",
+        "Source": source.to_string_lossy(),
+        "Target": target,
+        "ReadOnly": true,
+        "BindOptions": {"Propagation": "rprivate"},
+    })
 }
 
 #[cfg(test)]

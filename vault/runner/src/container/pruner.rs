@@ -23,15 +23,17 @@ pub(super) struct Pruner {
 }
 
 impl Pruner {
+    /// Appends the next part of the document to `output`, without the values that are too large.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         for &byte in bytes {
-            let is_structural = !self.is_in_string;
-            let is_between_properties = is_structural && self.depth == self.property_depth;
+            // At the depth of the properties, a colon begins a value, and a comma or brace ends it.
+            let is_between_properties = !self.is_in_string && self.depth == self.property_depth;
             if is_between_properties && matches!(byte, b',' | b'}') {
                 self.value_start = None;
                 self.is_dropping = false;
             }
 
+            // Track dropped bytes too, in order to find where their value ends.
             self.track(byte);
             if self.is_dropping {
                 continue;
