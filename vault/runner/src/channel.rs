@@ -76,6 +76,7 @@ pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, 
         }
     };
 
+    // Take the descriptors before any check, so that they are closed if the message is rejected.
     let mut descriptors = Vec::new();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(rights) = message {
@@ -86,8 +87,10 @@ pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, 
     if received.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) {
         return Err(Errno::MSGSIZE);
     }
+
+    // `send` rejects an empty message, so no bytes means the end of the stream.
     let bytes = buffer.get(..received.bytes).unwrap_or_default().to_vec();
-    Ok((!bytes.is_empty()).then_some(Message { bytes, descriptors }))
+    if bytes.is_empty() { Ok(None) } else { Ok(Some(Message { bytes, descriptors })) }
 }
 
 #[cfg(test)]

@@ -60,31 +60,21 @@ impl Confiner {
     pub fn detect(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
         let name = parent_group_name(run_dir);
         let hierarchies = hierarchy::find(&name);
-        let lowest_limit = |controller, max: u64| {
-            let limits =
-                hierarchies.iter().filter_map(|hierarchy| hierarchy.inherited_limit(controller));
-            limits.fold(max, u64::min)
-        };
 
         let machine = rustix::system::sysinfo();
         let machine_memory = machine.totalram.saturating_mul(machine.mem_unit.into());
-        let memory_bytes = memory_bytes
-            .unwrap_or_else(|| memory_for_tasks(lowest_limit(Controller::Memory, machine_memory)));
+        let memory_bytes = memory_bytes.unwrap_or_else(|| {
+            memory_for_tasks(lowest_limit(&hierarchies, Controller::Memory, machine_memory))
+        });
 
         let kernel_limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"]
             .map(|file| hierarchy::read_number(Path::new(file)));
         let machine_pids = kernel_limits.into_iter().flatten().fold(PIDS_MAX, u64::min);
         // Leave a quarter of the process IDs to the daemon and the system.
-        let pids = lowest_limit(Controller::Pids, machine_pids) / 4 * 3;
+        let pids = lowest_limit(&hierarchies, Controller::Pids, machine_pids) / 4 * 3;
 
-        Self {
-            has_seccomp: seccomp::is_available(),
-            memory_bytes,
-            pids,
-            hierarchies,
-            name,
-            reserved_ports,
-        }
+        let has_seccomp = seccomp::is_available();
+        Self { has_seccomp, hierarchies, name, memory_bytes, pids, reserved_ports }
     }
 
     /// Returns a copy that also prevents tasks from binding `ports`.
@@ -151,6 +141,7 @@ impl Confiner {
         limits: Limits,
         ports: &[u16],
     ) -> Result<Confinement, LimitError> {
+        // A limit of 0 means that the service sets none.
         for (controller, limit) in [
             (Controller::Memory, limits.memory_bytes),
             (Controller::Pids, limits.pids),
@@ -185,6 +176,12 @@ impl Confiner {
     }
 }
 
+/// Returns the lowest of the machine's limit and those that the daemon's groups impose.
+fn lowest_limit(hierarchies: &[Hierarchy], controller: Controller, machine_limit: u64) -> u64 {
+    let limits = hierarchies.iter().filter_map(|hierarchy| hierarchy.inherited_limit(controller));
+    limits.fold(machine_limit, u64::min)
+}
+
 /// Names the parent group after the run directory, because several daemons may run in the same
 /// cgroup. The device tells apart daemons that have the same path in different mount namespaces.
 fn parent_group_name(run_dir: &Path) -> String {
@@ -205,28 +202,32 @@ fn memory_for_tasks(total: u64) -> u64 {
 /// limit and put secrets on disk.
 fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
     let Limits { nano_cpus, memory_bytes, pids } = limits;
-    let quota = (nano_cpus / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_PERIOD_US / 100);
-    let settings_for = |controller: &Controller| match (controller, hierarchy.is_v2) {
-        (Controller::Memory, _) if memory_bytes == 0 => vec![],
-        (Controller::Memory, true) => {
-            vec![Setting::new("memory.max", memory_bytes), Setting::new("memory.swap.max", 0)]
-        }
-        (Controller::Memory, false) => {
-            vec![
-                Setting::new("memory.limit_in_bytes", memory_bytes),
-                Setting::new("memory.swappiness", 0),
+    let quota_us = (nano_cpus / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_PERIOD_US / 100);
+
+    let mut settings = Vec::new();
+    for controller in &hierarchy.controllers {
+        match controller {
+            // A limit of 0 means that there is none.
+            Controller::Memory if memory_bytes == 0 => {}
+            Controller::Cpu if nano_cpus == 0 => {}
+            Controller::Memory if hierarchy.is_v2 => {
+                settings.push(Setting::new("memory.max", memory_bytes));
+                settings.push(Setting::new("memory.swap.max", 0));
+            }
+            Controller::Memory => {
+                settings.push(Setting::new("memory.limit_in_bytes", memory_bytes));
+                settings.push(Setting::new("memory.swappiness", 0));
                 // cgroup v1 accounts for socket buffers separately.
-                Setting::new("memory.kmem.tcp.limit_in_bytes", memory_bytes),
-            ]
+                settings.push(Setting::new("memory.kmem.tcp.limit_in_bytes", memory_bytes));
+            }
+            Controller::Cpu if hierarchy.is_v2 => {
+                settings.push(Setting::new("cpu.max", format_args!("{quota_us} {CPU_PERIOD_US}")));
+            }
+            Controller::Cpu => settings.push(Setting::new("cpu.cfs_quota_us", quota_us)),
+            Controller::Pids => settings.push(Setting::new("pids.max", pids)),
         }
-        (Controller::Pids, _) => vec![Setting::new("pids.max", pids)],
-        (Controller::Cpu, _) if nano_cpus == 0 => vec![],
-        (Controller::Cpu, true) => {
-            vec![Setting::new("cpu.max", format_args!("{quota} {CPU_PERIOD_US}"))]
-        }
-        (Controller::Cpu, false) => vec![Setting::new("cpu.cfs_quota_us", quota)],
-    };
-    hierarchy.controllers.iter().flat_map(settings_for).collect()
+    }
+    settings
 }
 
 #[cfg(test)]

@@ -117,6 +117,8 @@ impl Request {
         message::encode(&wire::LaunchRequest { request })
     }
 
+    /// Decodes a request. One that only a newer daemon knows becomes `Unknown`, because a helper
+    /// outlives the daemon that started it.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::LaunchRequest = message::decode(bytes)?;
         Ok(match message.request {
@@ -172,6 +174,11 @@ impl TaskEnd {
         }
     }
 
+    /// Encodes the outcome of the health check or notification with this number.
+    fn to_outcome(self, number: u32) -> wire::Probed {
+        wire::Probed { number, end: Some(self.to_message()) }
+    }
+
     fn from_message(message: Option<wire::TaskEnd>) -> Result<Self, DecodeError> {
         let wire::TaskEnd { end, is_out_of_memory, is_at_own_limit } =
             message.ok_or(DecodeError)?;
@@ -199,14 +206,8 @@ impl Report {
                 }))
             }
             Self::Ended(end) => Some(WireReport::Ended(end.to_message())),
-            Self::Probed { number, end } => Some(WireReport::Probed(wire::Probed {
-                number: *number,
-                end: Some(end.to_message()),
-            })),
-            Self::Notified { number, end } => Some(WireReport::Notified(wire::Probed {
-                number: *number,
-                end: Some(end.to_message()),
-            })),
+            Self::Probed { number, end } => Some(WireReport::Probed(end.to_outcome(*number))),
+            Self::Notified { number, end } => Some(WireReport::Notified(end.to_outcome(*number))),
             Self::Created { container, warnings, check } => {
                 Some(WireReport::Created(wire::ContainerCreated {
                     container: container.clone(),

@@ -51,13 +51,14 @@ pub(super) fn start(
 ) -> Result<Helper, Errno> {
     let description = description_memfd(description)?;
     let (socket, helper_socket) = channel::pair()?;
-    let begin = Request::Begin.encode();
+
     // Send before spawning the helper. The socket buffers the message until the helper reads it.
+    // The helper tells the descriptors apart by their order.
     let TaskMounts { secrets, configs } = &mounts;
     let mut descriptors = vec![description.as_fd(), secrets.as_fd()];
     descriptors.extend(configs.iter().map(AsFd::as_fd));
     descriptors.extend(input.iter().map(AsFd::as_fd));
-    channel::send(&socket, &begin, &descriptors, Wait::No)?;
+    channel::send(&socket, &Request::Begin.encode(), &descriptors, Wait::No)?;
     drop((description, mounts, input));
 
     let socket_copy = socket.try_clone().map_err(IntoErrno::into_errno)?;
@@ -65,21 +66,28 @@ pub(super) fn start(
     let mut child = spawn(role, helper_socket).map_err(IntoErrno::into_errno)?;
     let stdout = child.stdout.take().expect("stdout was configured as a pipe");
     let stderr = child.stderr.take().expect("stderr was configured as a pipe");
-    let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
+
     let (to_caller, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
-    let (outcome_sender, outcomes) = watch::channel(Outcomes::default());
-    let senders = (to_caller, outcome_sender);
-    let exit = drive(Driver { socket, child: Some(child), requests, reports: senders });
-    Ok(Helper { requests: to_driver, reports, exit, outcomes, stdout, stderr, socket: socket_copy })
+    let HelperChannels { requests, exit, outcomes } = drive(socket, Some(child), to_caller);
+    Ok(Helper { requests, reports, exit, outcomes, stdout, stderr, socket: socket_copy })
 }
 
-fn drive(driver: Driver) -> watch::Receiver<Option<TaskExit>> {
-    let (sender, receiver) = watch::channel(None);
+/// Spawns the driver for a helper.
+fn drive(
+    socket: AsyncChannel,
+    child: Option<Child>,
+    reports: mpsc::Sender<Report>,
+) -> HelperChannels {
+    let (request_sender, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
+    let (outcomes, outcome_receiver) = watch::channel(Outcomes::default());
+    let (exit_sender, exit) = watch::channel(None);
+
+    let driver = Driver { socket, child, requests, reports, outcomes };
     tokio::spawn(async move {
         let end = driver.run().await;
-        sender.send_replace(Some(end));
+        exit_sender.send_replace(Some(end));
     });
-    receiver
+    HelperChannels { requests: request_sender, exit, outcomes: outcome_receiver }
 }
 
 /// The channels to and from a helper.
@@ -92,12 +100,9 @@ pub(super) struct HelperChannels {
 /// Adopts a helper that another process started. The helper's current parent is responsible for
 /// reaping it.
 pub(super) fn adopt(socket: OwnedFd) -> Result<HelperChannels, Errno> {
-    let socket = AsyncChannel::from_fd(socket)?;
-    let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
-    let (outcome_sender, outcomes) = watch::channel(Outcomes::default());
-    let reports = (mpsc::channel(1).0, outcome_sender);
-    let exit = drive(Driver { socket, child: None, requests, reports });
-    Ok(HelperChannels { requests: to_driver, exit, outcomes })
+    // The task has already started, so nobody reads the reports about its launch.
+    let (reports, _) = mpsc::channel(1);
+    Ok(drive(AsyncChannel::from_fd(socket)?, None, reports))
 }
 
 /// Writes the task description to a memfd, which avoids the datagram size limit.
@@ -128,15 +133,16 @@ struct Driver {
     /// The helper process, or `None` if a previous daemon started it.
     child: Option<Child>,
     requests: mpsc::Receiver<Request>,
-    /// The channels for one-time reports and for the results of checks and notifications.
-    reports: (mpsc::Sender<Report>, watch::Sender<Outcomes>),
+    /// The one-time reports about the task's launch.
+    reports: mpsc::Sender<Report>,
+    outcomes: watch::Sender<Outcomes>,
 }
 
 impl Driver {
     async fn run(mut self) -> TaskExit {
         let end = self.relay().await;
-        let Self { socket, child, requests, reports } = self;
-        drop((requests, reports));
+        let Self { socket, child, requests, reports, outcomes } = self;
+        drop((requests, reports, outcomes));
         reap(child, &socket).await;
         match end {
             Ok(TaskEnd::Exited(code)) => TaskExit::Exited(code),
@@ -169,33 +175,41 @@ impl Driver {
         }
     }
 
+    /// Passes a report on to the caller. Returns the task's end if this is its last report, or the
+    /// reason that it could not run.
     fn handle_report(&mut self, message: &Message) -> Result<Option<TaskEnd>, String> {
-        match Report::decode(&message.bytes) {
-            Ok(Report::Ended(end)) => Ok(Some(end)),
-            Ok(Report::Probed { number, end }) => {
-                self.reports.1.send_modify(|latest| latest.check = Some((number, end)));
-                Ok(None)
+        let report = Report::decode(&message.bytes)
+            .map_err(|error| format!("helper process sent an unreadable report: {error}"))?;
+
+        match report {
+            Report::Ended(end) => return Ok(Some(end)),
+            Report::Probed { number, end } => {
+                self.outcomes.send_modify(|latest| latest.check = Some((number, end)));
             }
-            Ok(Report::Notified { number, end }) => {
-                self.reports.1.send_modify(|latest| latest.notification = Some((number, end)));
-                Ok(None)
+            Report::Notified { number, end } => {
+                self.outcomes.send_modify(|latest| latest.notification = Some((number, end)));
             }
-            Ok(Report::Unknown) => Ok(None),
-            Ok(report) => {
-                let result = match &report {
-                    Report::Failed(failure) => {
-                        Err(format!("{}: {}: {}", failure.step, failure.subject, failure.errno))
-                    }
-                    Report::Refused(text) => Err(text.clone()),
-                    _ => Ok(None),
-                };
-                // Ignore errors. A caller that is no longer reading reports still sees the exit
-                // status.
-                self.reports.0.try_send(report).ok();
-                result
+            Report::Failed(ref failure) => {
+                let reason = format!("{}: {}: {}", failure.step, failure.subject, failure.errno);
+                self.forward(report);
+                return Err(reason);
             }
-            Err(error) => Err(format!("helper process sent an unreadable report: {error}")),
+            Report::Refused(reason) => {
+                self.forward(Report::Refused(reason.clone()));
+                return Err(reason);
+            }
+            Report::MapIds { .. }
+            | Report::Ready { .. }
+            | Report::Started
+            | Report::Created { .. } => self.forward(report),
+            Report::Unknown => {}
         }
+        Ok(None)
+    }
+
+    fn forward(&self, report: Report) {
+        // Ignore errors. A caller that is no longer reading reports still sees the exit status.
+        self.reports.try_send(report).ok();
     }
 }
 

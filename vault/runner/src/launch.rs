@@ -76,3 +76,7 @@ fn decode_request(message: &Message) -> Result<Request, Failure> {
     Request::decode(&message.bytes)
         .map_err(|_| Failure::new(LaunchStep::Message, "request", Errno::BADMSG))
 }
+
+fn out_of_order() -> Failure {
+    Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)
+}

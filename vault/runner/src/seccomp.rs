@@ -119,9 +119,9 @@ pub(super) fn is_available() -> bool {
 
 /// Builds the filter. A call that does not match a rule falls through to the next.
 pub(super) fn program() -> Vec<sock_filter> {
-    let allow = || instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW);
     let mut program = vec![load(ARCHITECTURE)];
     program.extend(unless(libc::BPF_JEQ, ARCH.unwrap_or(0), &[refuse(libc::ENOSYS)]));
+
     program.push(load(NUMBER));
     program.extend(when(libc::BPF_JGT, NEWEST_CALL, &[refuse(libc::ENOSYS)]));
     // `clone3` passes its flags in memory, which a filter cannot read. On `ENOSYS`, the C library
@@ -129,42 +129,47 @@ pub(super) fn program() -> Vec<sock_filter> {
     program.extend(when_equal(libc::SYS_clone3, &[refuse(libc::ENOSYS)]));
     program.extend(REFUSED.iter().flat_map(|call| when_equal(*call, &[refuse(libc::EPERM)])));
 
-    let load_first = || vec![load(FIRST_ARGUMENT)];
-    let namespaces = when(libc::BPF_JSET, NEW_NAMESPACES, &[refuse(libc::EPERM)]);
-    program
-        .extend(when_equal(libc::SYS_clone, &[load_first(), namespaces, vec![allow()]].concat()));
+    // These rules load an argument in place of the call's number, so each must end in a verdict.
+    program.extend(when_equal(libc::SYS_clone, &clone_rule()));
+    program.extend(when_equal(libc::SYS_personality, &personality_rule()));
+    program.extend(when_equal(libc::SYS_socket, &socket_rule()));
+    program.extend(when_equal(libc::SYS_socketpair, &socket_rule()));
 
-    let personalities = PERSONALITIES
-        .into_iter()
-        .flat_map(|personality| when_equal(personality, &[allow()]))
-        .collect();
-    program.extend(when_equal(
-        libc::SYS_personality,
-        &[load_first(), personalities, vec![refuse(libc::EPERM)]].concat(),
-    ));
-
-    let mut socket = vec![load(THIRD_ARGUMENT)];
-    socket.extend(when(libc::BPF_JGT, PROTOCOL_MAX, &[refuse(libc::EPROTONOSUPPORT)]));
-    socket.push(load(FIRST_ARGUMENT));
-    socket.extend(FAMILIES.into_iter().flat_map(|family| when_equal(family, &[allow()])));
-    socket.push(refuse(libc::EAFNOSUPPORT));
-    program.extend(
-        [libc::SYS_socket, libc::SYS_socketpair]
-            .into_iter()
-            .flat_map(|call| when_equal(call, &socket)),
-    );
     program.push(allow());
     program
 }
 
+fn clone_rule() -> Vec<sock_filter> {
+    let mut rule = vec![load(FIRST_ARGUMENT)];
+    rule.extend(when(libc::BPF_JSET, NEW_NAMESPACES, &[refuse(libc::EPERM)]));
+    rule.push(allow());
+    rule
+}
+
+fn personality_rule() -> Vec<sock_filter> {
+    let mut rule = vec![load(FIRST_ARGUMENT)];
+    rule.extend(PERSONALITIES.into_iter().flat_map(|value| when_equal(value, &[allow()])));
+    rule.push(refuse(libc::EPERM));
+    rule
+}
+
+fn socket_rule() -> Vec<sock_filter> {
+    let mut rule = vec![load(THIRD_ARGUMENT)];
+    rule.extend(when(libc::BPF_JGT, PROTOCOL_MAX, &[refuse(libc::EPROTONOSUPPORT)]));
+    rule.push(load(FIRST_ARGUMENT));
+    rule.extend(FAMILIES.into_iter().flat_map(|family| when_equal(family, &[allow()])));
+    rule.push(refuse(libc::EAFNOSUPPORT));
+    rule
+}
+
+fn allow() -> sock_filter {
+    instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW)
+}
+
 fn instruction(code: u32, constant: impl Into<i64>) -> sock_filter {
     let code = code.try_into().expect("opcodes fit in 16 bits");
-    sock_filter {
-        code,
-        jt: 0,
-        jf: 0,
-        k: constant.into().try_into().expect("constants fit in 32 bits"),
-    }
+    let k = constant.into().try_into().expect("constants fit in 32 bits");
+    sock_filter { code, jt: 0, jf: 0, k }
 }
 
 fn load(offset: c_long) -> sock_filter {

@@ -92,6 +92,7 @@ pub enum SpecError {
 pub(super) struct CheckedSpec(LaunchSpec);
 
 impl CheckedSpec {
+    /// Validates a spec, and returns the first problem that it finds.
     pub(super) fn parse(spec: LaunchSpec) -> Result<Self, SpecError> {
         if spec.command.first().is_none_or(String::is_empty) {
             return Err(SpecError::NoCommand);
@@ -135,10 +136,9 @@ impl CheckedSpec {
         self.0.command.iter().skip(1).map(String::as_str)
     }
 
-    /// Returns the health check's program and arguments, if there is one.
-    pub(super) fn health_check_command(&self) -> Option<(&str, &[String])> {
-        let (program, arguments) = self.0.test.split_first()?;
-        Some((program, arguments))
+    /// Returns the health check's program and arguments, or nothing if there is no check.
+    pub(super) fn health_check_command(&self) -> &[String] {
+        &self.0.test
     }
 
     pub(super) fn env(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -229,21 +229,20 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
         TaskUser::Rootless => User::Rootless(wire::Empty {}),
     };
 
-    let path_bytes = |path: &PathBuf| path.as_os_str().as_bytes().to_vec();
-    let variable = |variable: &SecretVariable| {
+    let variables = spec.variables.iter().map(|variable| {
         let SecretVariable { name, secret, file, keeps_newlines } = variable.clone();
         wire::SecretVariable { name, secret, file, keeps_newlines }
-    };
+    });
 
     message::encode(&wire::LaunchSpec {
         command: spec.command.clone(),
         env: spec.env.clone(),
         workdir: path_bytes(&spec.workdir),
         user: Some(user),
-        hide: spec.hide.iter().map(path_bytes).collect(),
+        hide: spec.hide.iter().map(|path| path_bytes(path)).collect(),
         test: spec.test.clone(),
         hostname: spec.hostname.clone(),
-        variables: spec.variables.iter().map(variable).collect(),
+        variables: variables.collect(),
         is_attached: spec.is_attached,
         has_seccomp: spec.confinement.has_seccomp,
         groups: spec.confinement.groups.iter().cloned().map(encode_group).collect(),
@@ -279,10 +278,11 @@ fn decode_group(message: wire::ControlGroup) -> Result<Group, DecodeError> {
 
 fn decode(bytes: &[u8]) -> Result<LaunchSpec, DecodeError> {
     let message: wire::LaunchSpec = message::decode(bytes)?;
-    let variable = |variable: wire::SecretVariable| {
+    let variables = message.variables.into_iter().map(|variable| {
         let wire::SecretVariable { name, secret, file, keeps_newlines } = variable;
         SecretVariable { name, secret, file, keeps_newlines }
-    };
+    });
+
     Ok(LaunchSpec {
         command: message.command,
         env: message.env,
@@ -296,12 +296,16 @@ fn decode(bytes: &[u8]) -> Result<LaunchSpec, DecodeError> {
         test: message.test,
         hostname: message.hostname,
         is_attached: message.is_attached,
-        variables: message.variables.into_iter().map(variable).collect(),
+        variables: variables.collect(),
         confinement: Confinement {
             has_seccomp: message.has_seccomp,
             groups: message.groups.into_iter().map(decode_group).collect::<Result<_, _>>()?,
         },
     })
+}
+
+fn path_bytes(path: &Path) -> Vec<u8> {
+    path.as_os_str().as_bytes().to_vec()
 }
 
 fn path(bytes: &[u8]) -> PathBuf {

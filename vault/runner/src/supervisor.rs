@@ -10,7 +10,6 @@ mod pulse;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
-use std::mem::replace;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
@@ -82,6 +81,32 @@ struct Supervisor {
     pulse: Option<LivenessProbe>,
 }
 
+/// A daemon that has been started, and has not been reaped yet.
+struct RunningDaemon {
+    pid: Pid,
+    socket: UnixStream,
+    /// Whether its end of the socket is still open.
+    is_open: bool,
+    /// When to check again whether it is stuck, and whether an earlier check found it so.
+    next_check: Instant,
+    was_stuck: bool,
+}
+
+impl RunningDaemon {
+    /// Returns whether the daemon is dead but cannot be reaped, and schedules the next check.
+    fn check_if_stuck(&mut self) -> bool {
+        let looks_stuck = is_stuck(self.pid);
+        // While its descriptors are open, the daemon may just be waiting for a slow disk, so it
+        // takes two checks.
+        let is_confirmed = looks_stuck && (self.was_stuck || !self.is_open);
+        self.was_stuck |= looks_stuck;
+
+        let interval = if self.is_open { STUCK_CHECK_INTERVAL } else { EXIT_GRACE };
+        self.next_check = Instant::now() + interval;
+        is_confirmed
+    }
+}
+
 impl Supervisor {
     fn new(args: Vec<OsString>) -> io::Result<Self> {
         // Become a subreaper, so that the task helpers are reparented to this process if the daemon
@@ -103,6 +128,7 @@ impl Supervisor {
         })
     }
 
+    /// Runs one daemon after another, until one of them is not to be restarted.
     async fn supervise(mut self) -> io::Result<ExitCode> {
         let mut delay = Duration::ZERO;
         loop {
@@ -110,7 +136,7 @@ impl Supervisor {
             match self.run().await {
                 Ok(status) => match self.final_exit_code(status) {
                     Some(code) => return Ok(code),
-                    None if std::mem::take(&mut self.is_replaced) => {}
+                    None if self.is_replaced => self.is_replaced = false,
                     None => tracing::error!(
                         code = status.and_then(WaitStatus::exit_status),
                         signal = status.and_then(WaitStatus::terminating_signal),
@@ -123,6 +149,7 @@ impl Supervisor {
                 Err(error) => tracing::error!(%error, "the daemon could not be started; retrying"),
             }
 
+            // Back off only while the daemon keeps exiting right after its start.
             delay =
                 if started_at.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(delay) };
             self.set_restart_deadline();
@@ -157,75 +184,89 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Runs one daemon and returns its exit status. Returns `None` if it is dead but has a thread
-    /// blocked on the secrets file system, which the next daemon will serve.
-    async fn run(&mut self) -> io::Result<Option<WaitStatus>> {
+    /// Starts a daemon, with the socket to this process as its standard input.
+    fn start_daemon(&self) -> io::Result<RunningDaemon> {
         let (socket, daemon_socket) = channel::pair()?;
         self.hand_over(&socket)?;
+
         let mut command = Command::new(&self.program);
         command.args(&self.args).arg("--held").stdin(Stdio::from(daemon_socket));
-        let daemon = Pid::from_child(&command.spawn()?);
+        let pid = Pid::from_child(&command.spawn()?);
+        // Close this process's copy of the daemon's end, or its death would not close the socket.
         drop(command);
 
         let socket = std::os::unix::net::UnixStream::from(socket);
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
+        let next_check = Instant::now() + STUCK_CHECK_INTERVAL;
+        Ok(RunningDaemon { pid, socket, is_open: true, next_check, was_stuck: false })
+    }
 
-        let mut is_open = true;
-        let mut next_check = Instant::now() + STUCK_CHECK_INTERVAL;
-        let mut was_stuck = false;
+    /// Runs one daemon and returns its exit status. Returns `None` if it is dead but has a thread
+    /// blocked on the secrets file system, which the next daemon will serve.
+    async fn run(&mut self) -> io::Result<Option<WaitStatus>> {
+        let mut daemon = self.start_daemon()?;
         let mut needs_successor = false;
         loop {
-            let status = reap(daemon);
+            let status = reap(daemon.pid);
             if status.is_some() || needs_successor {
-                // Process the daemon's final messages.
-                std::iter::from_fn(|| receive_message(socket.as_fd(), Wait::No).ok()?)
-                    .for_each(|received| self.handle_message(received));
+                self.handle_final_messages(&daemon);
                 return Ok(status);
             }
 
-            let restart_timeout = wait_for_deadline(self.deadline);
             // Skip hang detection while no daemon is serving, because the deadline covers that
             // case.
-            let pulse = self.pulse.as_ref().filter(|_| self.deadline.is_none());
-            let hang_timeout = wait_for_deadline(pulse.map(LivenessProbe::hang_deadline));
+            let pulse = if self.deadline.is_some() { None } else { self.pulse.as_ref() };
+            let hang_deadline = pulse.map(LivenessProbe::hang_deadline);
 
             tokio::select! {
-                received = next_message(&socket), if is_open => match received {
+                received = next_message(&daemon.socket), if daemon.is_open => match received {
                     Ok(Some(received)) => self.handle_message(received),
-                    Ok(None) => (is_open, next_check) = (false, Instant::now() + EXIT_GRACE),
+                    Ok(None) => {
+                        daemon.is_open = false;
+                        daemon.next_check = Instant::now() + EXIT_GRACE;
+                    }
                     // A newer daemon may send messages that this supervisor does not know.
                     Err(error) => tracing::warn!(%error, "cannot decode a message from the daemon"),
                 },
                 _ = self.child.recv() => {}
-                _ = self.terminate.recv() => self.stop_daemon(daemon),
-                _ = self.interrupt.recv() => self.stop_daemon(daemon),
-                _ = self.hangup.recv() => {
-                    tracing::info!("restarting the daemon; tasks keep running");
-                    self.is_replaced = true;
-                    self.set_restart_deadline();
-                    kill_process(daemon, Signal::KILL).ok();
-                }
-                () = sleep_until(next_check) => {
-                    let will_restart = self.has_served && !self.is_stopping;
-                    // While its descriptors are open, the daemon may just be waiting for a slow
-                    // disk, so check twice.
-                    let is_stuck = is_stuck(daemon) && (!is_open || replace(&mut was_stuck, true));
-                    if is_stuck && !will_restart {
+                _ = self.terminate.recv() => self.stop_daemon(daemon.pid),
+                _ = self.interrupt.recv() => self.stop_daemon(daemon.pid),
+                _ = self.hangup.recv() => self.replace_daemon(daemon.pid),
+                () = sleep_until(daemon.next_check) => {
+                    let is_stuck = daemon.check_if_stuck();
+                    needs_successor = is_stuck && self.has_served && !self.is_stopping;
+                    // If no daemon will serve the blocked thread, make its call fail instead.
+                    if is_stuck && !needs_successor {
                         self.unblock_readers();
                     }
-                    needs_successor = is_stuck && will_restart;
-                    next_check = Instant::now() + if is_open { STUCK_CHECK_INTERVAL } else { EXIT_GRACE };
                 }
-                () = restart_timeout => self.give_up(daemon),
-                () = hang_timeout => if self.pulse.as_ref().is_some_and(LivenessProbe::is_hung) {
-                    tracing::error!("the daemon is hung; restarting it while tasks keep running");
-                    self.pulse.iter().for_each(LivenessProbe::reset);
-                    self.set_restart_deadline();
-                    kill_process(daemon, Signal::KILL).ok();
-                }
+                () = wait_for_deadline(self.deadline) => self.give_up(daemon.pid),
+                () = wait_for_deadline(hang_deadline) => self.kill_if_hung(daemon.pid),
             }
         }
+    }
+
+    /// Handles the messages that a daemon sent just before it died.
+    fn handle_final_messages(&mut self, daemon: &RunningDaemon) {
+        while let Ok(Some(received)) = receive_message(daemon.socket.as_fd(), Wait::No) {
+            self.handle_message(received);
+        }
+    }
+
+    fn replace_daemon(&mut self, daemon: Pid) {
+        tracing::info!("restarting the daemon; tasks keep running");
+        self.is_replaced = true;
+        self.set_restart_deadline();
+        kill_process(daemon, Signal::KILL).ok();
+    }
+
+    fn kill_if_hung(&mut self, daemon: Pid) {
+        let Some(pulse) = self.pulse.as_ref().filter(|pulse| pulse.is_hung()) else { return };
+        tracing::error!("the daemon is hung; restarting it while tasks keep running");
+        pulse.reset();
+        self.set_restart_deadline();
+        kill_process(daemon, Signal::KILL).ok();
     }
 
     fn handle_message(
@@ -246,7 +287,8 @@ impl Supervisor {
                 self.entries.remove(&key);
             }
             SupervisorMessage::Serving => {
-                (self.has_served, self.deadline) = (true, None);
+                self.has_served = true;
+                self.deadline = None;
                 self.pulse.iter().for_each(LivenessProbe::reset);
             }
             SupervisorMessage::All => {}

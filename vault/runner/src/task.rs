@@ -177,19 +177,10 @@ impl RunningTask {
 
     /// Adopts a task that another process started.
     pub fn adopt(descriptors: &TaskDescriptors, init_pid: u32) -> io::Result<Self> {
-        let output =
-            open_task_output(descriptors.stdout.try_clone()?, descriptors.stderr.try_clone()?)?;
-        let HelperChannels { requests, exit, outcomes } =
-            driver::adopt(descriptors.socket.try_clone()?)?;
-        Ok(Self {
-            requests,
-            exit,
-            outcomes,
-            init_pid,
-            input: None,
-            output: Some(output),
-            socket: None,
-        })
+        let TaskDescriptors { socket, stdout, stderr, .. } = descriptors;
+        let output = Some(open_task_output(stdout.try_clone()?, stderr.try_clone()?)?);
+        let HelperChannels { requests, exit, outcomes } = driver::adopt(socket.try_clone()?)?;
+        Ok(Self { requests, exit, outcomes, init_pid, input: None, output, socket: None })
     }
 
     /// Returns the descriptors that another process needs to adopt this task. Call it only once,
@@ -271,18 +262,13 @@ impl StopHandle {
     pub async fn stop(&self, signal: i32, grace: Duration) -> Result<(), StopError> {
         let signal = parse_signal(signal)?;
         let grace_ms = saturate::<u64>(grace.as_millis());
-        self.send_request(Request::Stop { signal, grace_ms }).await
+        send_request(&self.requests, Request::Stop { signal, grace_ms }).await
     }
 
     /// Sends a signal without scheduling a kill.
     pub async fn signal(&self, signal: i32) -> Result<(), StopError> {
         let signal = parse_signal(signal)?;
-        self.send_request(Request::Signal { signal }).await
-    }
-
-    async fn send_request(&self, request: Request) -> Result<(), StopError> {
-        let requests = self.requests.upgrade().ok_or(StopError::Ended)?;
-        requests.send(request).await.map_err(|_| StopError::Ended)
+        send_request(&self.requests, Request::Signal { signal }).await
     }
 }
 
@@ -306,7 +292,7 @@ impl Prober {
     /// Runs the health check until it exits or times out. Only one runs at a time.
     pub async fn probe(&mut self, time_limit: Duration) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
-        self.send_request(Request::Probe { number: self.number }).await?;
+        send_request(&self.requests, Request::Probe { number: self.number }).await?;
         self.wait_for_outcome(time_limit, Request::EndProbe, |latest| latest.check).await
     }
 
@@ -317,7 +303,7 @@ impl Prober {
         time_limit: Duration,
     ) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
-        self.send_request(Request::Notify { number: self.number, notification }).await?;
+        send_request(&self.requests, Request::Notify { number: self.number, notification }).await?;
         self.wait_for_outcome(time_limit, Request::EndNotify, |latest| latest.notification).await
     }
 
@@ -341,17 +327,20 @@ impl Prober {
                 TaskEnd::OutOfMemory { .. } => ProbeOutcome::Signalled(libc::SIGKILL),
             });
         }
-        self.send_request(kill).await?;
+        send_request(&self.requests, kill).await?;
         // Wait for the process to exit before another can start.
         let reaped = tokio::time::timeout(REAP_MAX, self.outcomes.wait_for(is_current)).await;
         reaped.map_or(Ok(()), |outcomes| outcomes.map(drop).map_err(|_| StopError::Ended))?;
         Ok(ProbeOutcome::Late)
     }
+}
 
-    async fn send_request(&self, request: Request) -> Result<(), StopError> {
-        let requests = self.requests.upgrade().ok_or(StopError::Ended)?;
-        requests.send(request).await.map_err(|_| StopError::Ended)
-    }
+async fn send_request(
+    requests: &mpsc::WeakSender<Request>,
+    request: Request,
+) -> Result<(), StopError> {
+    let requests = requests.upgrade().ok_or(StopError::Ended)?;
+    requests.send(request).await.map_err(|_| StopError::Ended)
 }
 
 /// Validates a signal number. Linux signals range from 1 to 64, and the C library reserves 32

@@ -61,12 +61,16 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
     groups.lines().filter_map(|line| parse_group(line, mounts)).collect()
 }
 
+/// Finds the mount for one line of `/proc/self/cgroup`, which is `ID:CONTROLLERS:PATH`. The v2
+/// hierarchy's line lists no controllers.
 fn parse_group(line: &str, mounts: &str) -> Option<Hierarchy> {
-    let (names, group) = line.split_once(':')?.1.split_once(':')?;
+    let (_id, rest) = line.split_once(':')?;
+    let (names, group) = rest.split_once(':')?;
     let is_v2 = names.is_empty();
     let controllers = Controller::parse_list(names);
 
-    // Later mounts hide earlier ones.
+    // A mount is `ID PARENT DEVICE ROOT MOUNT_POINT ... - TYPE SOURCE OPTIONS`. Later mounts hide
+    // earlier ones.
     for (mount_info, kind) in mounts.lines().rev().filter_map(|line| line.split_once(" - ")) {
         let is_match = match kind.split(' ').collect::<Vec<_>>()[..] {
             ["cgroup2", ..] => is_v2,
@@ -88,13 +92,8 @@ fn parse_group(line: &str, mounts: &str) -> Option<Hierarchy> {
         // happens when a supervisor that was moved there starts the next daemon.
         let parent = relative.parent().filter(|_| relative.ends_with(DAEMON));
         let base = Path::new(mount).join(parent.unwrap_or(relative));
-        return Some(Hierarchy {
-            mount: mount.into(),
-            base,
-            is_v2,
-            controllers,
-            closes_ports: false,
-        });
+        let mount = mount.into();
+        return Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false });
     }
     None
 }
@@ -113,6 +112,7 @@ impl Hierarchy {
             fs::remove_dir(group.path()).ok();
         }
 
+        // Try a throwaway group, to learn whether this daemon may create groups and block ports.
         fs::create_dir_all(&probe).ok()?;
         self.closes_ports = self.is_v2 && block_ports(&probe, &[], &[]).is_ok();
         fs::remove_dir(probe).and_then(|()| fs::remove_dir(parent)).ok();
@@ -125,7 +125,8 @@ impl Hierarchy {
             }
         }
 
-        Some(self).filter(|hierarchy| hierarchy.closes_ports || !hierarchy.controllers.is_empty())
+        let is_useful = self.closes_ports || !self.controllers.is_empty();
+        is_useful.then_some(self)
     }
 
     /// Returns `ports` if this hierarchy can block ports, and an empty list otherwise.

@@ -13,7 +13,9 @@ use rustix::process::{
     DumpableBehavior, Pid, PidfdFlags, Resource, Rlimit, Signal, WaitOptions, WaitStatus,
 };
 
-use super::{decode_request, mounts, parent_socket, privilege, receive_next, report, variables};
+use super::{
+    decode_request, mounts, out_of_order, parent_socket, privilege, receive_next, report, variables,
+};
 use crate::channel::Wait;
 use crate::confinement::Group;
 use crate::control::{Report, Request, TaskEnd};
@@ -44,10 +46,12 @@ pub(super) fn run() -> ExitCode {
     }
 }
 
+/// Confines this process, and starts the command. Returns `None` if the helper exits first.
 fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     reset_inherited_state()?;
     let Some(Begin { spec, secrets, configs, input }) = receive_spec()? else { return Ok(None) };
 
+    // Everything that needs the daemon's privileges comes before they are dropped.
     spec.confinement().groups.iter().try_for_each(Group::join)?;
     if let Some(name) = spec.hostname() {
         sys::unshare_host_name().at(LaunchStep::HostName, "unshare")?;
@@ -64,17 +68,25 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     }
     tie_to_helper()?;
 
+    // Enter the directory as the task's user, so that its permissions apply.
     let workdir = spec.workdir();
     std::env::set_current_dir(workdir)
         .at(LaunchStep::WorkingDirectory, &workdir.to_string_lossy())?;
 
     // Inside the namespace, the PID is always 1. The helper substitutes the real one.
     report(&Report::Ready { init_pid: 1 }, &[])?;
-    match receive_next(parent_socket(), Wait::Yes)?.as_ref().map(decode_request).transpose()? {
-        Some(Request::Go) => start(&spec, input).map(|command| Some((spec, command))),
-        Some(_) => Err(Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)),
-        None => Ok(None),
+    if !wait_for_request(&Request::Go)? {
+        return Ok(None);
     }
+    let command = start(&spec, input)?;
+    Ok(Some((spec, command)))
+}
+
+/// Waits for the helper's next request, which must be `expected`. Returns `false` if the helper is
+/// gone.
+fn wait_for_request(expected: &Request) -> Result<bool, Failure> {
+    let Some(message) = receive_next(parent_socket(), Wait::Yes)? else { return Ok(false) };
+    if decode_request(&message)? == *expected { Ok(true) } else { Err(out_of_order()) }
 }
 
 /// Resets the state inherited from the daemon: signals, session, keyring, umask and resource
@@ -127,11 +139,7 @@ fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
     };
     sys::unshare_user().at(LaunchStep::UserNamespace, "unshare")?;
     report(&Report::MapIds { first, count }, &[])?;
-    match receive_next(parent_socket(), Wait::Yes)?.as_ref().map(decode_request).transpose()? {
-        Some(Request::Mapped) => Ok(true),
-        Some(_) => Err(Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)),
-        None => Ok(false),
-    }
+    wait_for_request(&Request::Mapped)
 }
 
 /// Ensures that this process dies with the helper. Must run after the user is changed, because
@@ -204,6 +212,7 @@ impl<'a> Reaper<'a> {
         Ok(Self { spec, command, sigchld_fd: sys::sigchld_fd()?, check, notification })
     }
 
+    /// Runs until the command exits, and returns this process's exit code.
     fn serve(&mut self) -> ExitCode {
         let mut is_connected = true;
         let end = loop {
@@ -211,6 +220,8 @@ impl<'a> Reaper<'a> {
             if let Some(end) = self.reap() {
                 break end;
             }
+
+            // Wait for a child's exit or a request. A closed socket would always be readable.
             let upstream = parent_socket();
             let mut poll_fds = vec![PollFd::new(&self.sigchld_fd, PollFlags::IN)];
             if is_connected {
@@ -221,12 +232,14 @@ impl<'a> Reaper<'a> {
             }
             let has_request = poll_fds.get(1).is_some_and(|fd| !fd.revents().is_empty());
             drop(poll_fds);
-            // Discard one signal record. `wait` provides the same information.
+
+            // Discard one signal record, which has 128 bytes. `wait` provides the same information.
             rustix::io::read(&self.sigchld_fd, &mut [0; 128]).ok();
             if has_request {
                 is_connected = self.handle_request();
             }
         };
+
         report(&Report::Ended(end), &[]).ok();
         if self.spec.is_attached() {
             wait_for_other_writers().ok();
@@ -257,9 +270,7 @@ impl<'a> Reaper<'a> {
         let Ok(Some(message)) = receive_next(parent_socket(), Wait::No) else { return false };
         match decode_request(&message) {
             Ok(Request::Probe { number }) => {
-                if let Some((program, arguments)) = self.spec.health_check_command() {
-                    self.check.start(number, [&[program.to_owned()], arguments].concat());
-                }
+                self.check.start(number, self.spec.health_check_command().to_vec());
             }
             Ok(Request::EndProbe) => self.check.kill(),
             Ok(Request::Notify { number, notification }) => self.notify(number, notification),

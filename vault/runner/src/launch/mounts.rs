@@ -82,6 +82,7 @@ fn mount_private_devices() -> Result<(), Failure> {
 /// Replaces `/run` with one that holds only the secrets, the configs and, if the host keeps it
 /// there, the resolver configuration.
 fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure> {
+    // Open this first, because the new `/run` hides it.
     let resolver = open_resolver_config()?;
 
     let run = empty_run().at(LaunchStep::Run, RUN)?;
@@ -105,6 +106,7 @@ fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure
         seal(&path, MountFlags::BIND).at(LaunchStep::Resolver, &subject)?;
     }
 
+    // Seal `/run` last, because the mount points above had to be created in it.
     seal(RUN, MountFlags::empty()).at(LaunchStep::Run, RUN)
 }
 

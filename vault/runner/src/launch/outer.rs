@@ -16,7 +16,9 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
 use super::relay::{self, Relay};
-use super::{INIT, LAUNCH, NAME, SELF, decode_request, parent_socket, receive_next, report};
+use super::{
+    INIT, LAUNCH, NAME, SELF, decode_request, out_of_order, parent_socket, receive_next, report,
+};
 use crate::channel::{self, Message, Wait};
 use crate::confinement::Group;
 use crate::control::{Report, Request, TaskEnd};
@@ -28,38 +30,41 @@ const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the helper. The daemon relies on its reports and ignores its exit code.
 pub(super) fn run() -> ExitCode {
-    let end = receive_begin().and_then(|(mut begin, spec)| {
-        let is_attached = spec.is_attached();
-        let groups = spec.confinement().groups.clone();
-        drop(spec);
+    let Err(failure) = run_task() else { return ExitCode::SUCCESS };
+    // This fails if the daemon is gone, in which case there is nothing to report to.
+    report(&Report::Failed(failure), &[]).ok();
+    ExitCode::FAILURE
+}
 
-        let (relay, output) = Relay::start().at(LaunchStep::Init, "output")?;
-        if is_attached && let Some(input) = begin.descriptors.pop() {
-            begin.descriptors.push(relay::start_input(input).at(LaunchStep::Init, "input")?);
-        }
+/// Runs the task in its control groups, removes them, and reports how it ended.
+fn run_task() -> Result<(), Failure> {
+    let (mut begin, spec) = receive_begin()?;
+    let is_attached = spec.is_attached();
+    let groups = spec.confinement().groups.clone();
+    drop(spec);
 
-        let created = groups.iter().try_for_each(Group::create).map_err(Failure::from);
-        let end = created.and_then(|()| Helper::begin(begin, output, is_attached)?.watch(&relay));
-
-        let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
-        let is_at_own_limit = groups.iter().any(Group::reached_own_memory_limit);
-        groups.iter().for_each(Group::remove);
-        relay.finish(is_attached);
-
-        match end? {
-            Some(end) if end.is_killed() && is_out_of_memory => {
-                report(&Report::Ended(TaskEnd::OutOfMemory { is_at_own_limit }), &[])
-            }
-            Some(end) => report(&Report::Ended(end), &[]),
-            None => Ok(()),
-        }
-    });
-    if let Err(failure) = end {
-        // This fails if the daemon is gone, in which case there is nothing to report to.
-        report(&Report::Failed(failure), &[]).ok();
-        return ExitCode::FAILURE;
+    // An attached task's last descriptor is its input, which is relayed like its output.
+    let (relay, output) = Relay::start().at(LaunchStep::Init, "output")?;
+    if is_attached && let Some(input) = begin.descriptors.pop() {
+        begin.descriptors.push(relay::start_input(input).at(LaunchStep::Init, "input")?);
     }
-    ExitCode::SUCCESS
+
+    let created = groups.iter().try_for_each(Group::create).map_err(Failure::from);
+    let result = created.and_then(|()| Helper::begin(begin, output, is_attached)?.watch(&relay));
+
+    // Clean up even after a failure. The groups' counters disappear with them, so read those first.
+    let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
+    let is_at_own_limit = groups.iter().any(Group::reached_own_memory_limit);
+    groups.iter().for_each(Group::remove);
+    relay.finish(is_attached);
+
+    match result? {
+        Some(end) if end.is_killed() && is_out_of_memory => {
+            report(&Report::Ended(TaskEnd::OutOfMemory { is_at_own_limit }), &[])
+        }
+        Some(end) => report(&Report::Ended(end), &[]),
+        None => Ok(()),
+    }
 }
 
 /// Resets the state inherited from the daemon, and waits for the `Begin` message. Returns the
@@ -94,6 +99,7 @@ struct Helper {
 }
 
 impl Helper {
+    /// Starts the init process in new namespaces, and passes the `begin` message on to it.
     fn begin(
         begin: Message,
         [stdout, stderr]: [PipeWriter; 2],
@@ -101,7 +107,7 @@ impl Helper {
     ) -> Result<Self, Failure> {
         sys::unshare_pids_and_ipc().at(LaunchStep::Namespaces, "unshare")?;
         let (socket, child_socket) = channel::pair().at(LaunchStep::Init, "socketpair")?;
-        let init = Command::new(SELF)
+        let mut init = Command::new(SELF)
             .arg0(NAME)
             .args([LAUNCH, INIT])
             .env_clear()
@@ -110,17 +116,13 @@ impl Helper {
             .stderr(stderr)
             .spawn()
             .at(LaunchStep::Init, "exec")?;
-        let mut helper = Self { is_attached, ..Self::from_child(init, socket)? };
-        helper.forward_to_init(&begin)?;
-        Ok(helper)
-    }
 
-    fn from_child(mut init: Child, socket: OwnedFd) -> Result<Self, Failure> {
         let opened = rustix::process::pidfd_open(Pid::from_child(&init), PidfdFlags::empty());
         if opened.is_err() {
             init.kill().ok();
         }
-        Ok(Self {
+
+        let mut helper = Self {
             init_process: opened.at(LaunchStep::Init, "pidfd_open")?,
             init,
             init_socket: Some(socket),
@@ -128,8 +130,10 @@ impl Helper {
             deadline: None,
             end: None,
             has_failed: false,
-            is_attached: false,
-        })
+            is_attached,
+        };
+        helper.forward_to_init(&begin)?;
+        Ok(helper)
     }
 
     /// Relays messages until the init process, and with it the whole namespace, has exited. Returns
@@ -144,7 +148,9 @@ impl Helper {
             if ready.init_ended {
                 return self.wait_for_exit();
             }
-            if ready.daemon_readable && !self.handle_daemon_message().unwrap_or(false) {
+
+            // A task must not run unsupervised, so a closed socket or a bad request ends it.
+            if ready.daemon_readable && self.handle_daemon_message() != Ok(true) {
                 is_daemon_alive = false;
                 self.kill();
             }
@@ -161,6 +167,7 @@ impl Helper {
         }
     }
 
+    /// Blocks until a descriptor is ready, or it is time to check the deadline or the output.
     fn wait(&self, is_daemon_alive: bool) -> Result<Ready, Failure> {
         let timeout = match self.deadline {
             _ if self.end.is_some() => Some(RELAY_CHECK_INTERVAL),
@@ -189,6 +196,7 @@ impl Helper {
             Err(errno) => return Err(Failure::new(LaunchStep::Message, "poll", errno)),
         }
 
+        // The indexes follow the order in which the descriptors were added above.
         let is_ready =
             |index: usize| poll_fds.get(index).is_some_and(|fd| !fd.revents().is_empty());
         Ok(Ready {
@@ -240,23 +248,19 @@ impl Helper {
             | Request::EndNotify => self.forward_to_init(&message)?,
             Request::Signal { signal } => self.signal(signal),
             Request::Stop { signal, grace_ms } => {
-                // The command's own status would hide that its leftover processes are cut off.
+                // The command has exited, but this cuts off the processes that it left behind.
+                // Report the signal, or its client would take the run for a complete one.
                 if self.is_attached && self.end.is_some() {
                     self.end = Some(TaskEnd::Signalled(signal));
                 }
 
                 self.signal(signal);
+                // A later request can only shorten the grace period.
                 let kill_at = Instant::now().checked_add(Duration::from_millis(grace_ms));
                 self.deadline = self.deadline.into_iter().chain(kill_at).min();
             }
             Request::Unknown => {}
-            Request::Begin | Request::Mapped => {
-                return Err(Failure::new(
-                    LaunchStep::Message,
-                    "request out of order",
-                    Errno::PROTO,
-                ));
-            }
+            Request::Begin | Request::Mapped => return Err(out_of_order()),
         }
         Ok(true)
     }
