@@ -162,7 +162,7 @@ impl Volumes {
     /// Takes over the volumes left by the previous daemon. They are available to Docker once the
     /// driver is running, and to systemd units once the cluster has confirmed them.
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
-        let dir = directories.run.join(VOLUMES_DIR);
+        let mount_dir = directories.run.join(VOLUMES_DIR);
         let ledger_path = directories.run.join(LEDGER);
         let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the list of secret versions that containers and units use");
@@ -170,37 +170,13 @@ impl Volumes {
         });
 
         let mut inner = Inner { ledger: ledger.clone(), ..Inner::default() };
-        for (name, root) in mount_points::list_volumes(&dir)? {
-            match RamFiles::resume(root).and_then(Volume::new) {
-                Ok(volume) => drop(inner.files.volumes.insert(name, volume)),
-                Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
-            }
-        }
-
-        // Until the managers answer, the files themselves are the source of the values.
-        for (name, volume) in &mut inner.files.volumes {
-            volume.is_shared =
-                ledger.shown.contains_key(name) || engines::is_registered(directories.state, name);
-            let manifest = ledger.manifests.get(name).filter(|_| !volume.is_empty);
-            let Some(source) =
-                manifest.and_then(|manifest| manifest.read_files(volume.files.root()))
-            else {
-                continue;
-            };
-            if volume.is_shared && source.tag.is_none() {
-                source.record_audit_gap(
-                    &opens,
-                    "the volume stayed readable while cofferd was not running",
-                );
-            }
-            inner.files.sources.insert(name.clone(), source);
-            inner.files.inherited.insert(name.clone());
-        }
+        inner.resume_volumes(&mount_dir)?;
+        inner.recover_sources(directories.state, &opens);
 
         let shared = ledger.shared_volumes();
         let volumes = Self {
             released: Notify::new(),
-            mount_dir: dir,
+            mount_dir,
             state_dir: directories.state.to_owned(),
             inner: Mutex::new(inner),
             needs_driver: AtomicBool::default(),
@@ -326,6 +302,39 @@ impl Volumes {
                     tracing::warn!(%error, "cannot save the list of secret versions that containers and units use");
                 }
             }
+        }
+    }
+}
+
+impl Inner {
+    /// Takes over the files that the previous daemon left in the kernel.
+    fn resume_volumes(&mut self, mount_dir: &Path) -> io::Result<()> {
+        for (name, root) in mount_points::list_volumes(mount_dir)? {
+            match RamFiles::resume(root).and_then(Volume::new) {
+                Ok(volume) => drop(self.files.volumes.insert(name, volume)),
+                Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the resumed files back. Until the managers answer, they are the source of the values.
+    fn recover_sources(&mut self, state_dir: &Path, opens: &OpenLog) {
+        for (name, volume) in &mut self.files.volumes {
+            volume.is_shared =
+                self.ledger.shown.contains_key(name) || engines::is_registered(state_dir, name);
+            if volume.is_empty {
+                continue;
+            }
+
+            let Some(manifest) = self.ledger.manifests.get(name) else { continue };
+            let Some(source) = manifest.read_files(volume.files.root()) else { continue };
+            if volume.is_shared && source.tag.is_none() {
+                let reason = "the volume stayed readable while cofferd was not running";
+                source.record_audit_gap(opens, reason);
+            }
+            self.files.sources.insert(name.clone(), source);
+            self.files.inherited.insert(name.clone());
         }
     }
 }

@@ -38,23 +38,32 @@ pub(super) fn label_settings(labels: &Labels) -> Settings {
         }
     }
 
+    apply_compose_labels(labels, &mut settings);
+    settings
+}
+
+/// Adds a container's Compose service and the services that it depends on.
+fn apply_compose_labels(labels: &Labels, settings: &mut Settings) {
+    let label = |name: &str| labels.get(&format!("com.docker.compose.{name}"));
+
     // Restarting a container from `docker compose run` would run its command a second time.
-    let compose = |name: &str| labels.get(&format!("com.docker.compose.{name}"));
-    let is_one_off = compose("oneoff").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if is_one_off && settings.on_rotation == OnRotation::Restart {
-        settings.on_rotation = OnRotation::Nothing;
+    if label("oneoff").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        if settings.on_rotation == OnRotation::Restart {
+            settings.on_rotation = OnRotation::Nothing;
+        }
+        return;
     }
 
+    let Some(project) = label("project").filter(|project| project.len() <= PROJECT_BYTES_MAX)
+    else {
+        return;
+    };
+    settings.service = label("service").map(|service| format!("{project}/{service}"));
+
     // Each entry of `depends_on` is `SERVICE:CONDITION:RESTART`.
-    if let Some(project) =
-        compose("project").filter(|project| !is_one_off && project.len() <= PROJECT_BYTES_MAX)
-    {
-        settings.service = compose("service").map(|service| format!("{project}/{service}"));
-        let entries = compose("depends_on").into_iter().flat_map(|list| list.split(','));
-        let services = entries.take(DEPENDENCIES_MAX).filter_map(|entry| entry.split(':').next());
-        settings.depends_on = services.map(|service| format!("{project}/{service}")).collect();
-    }
-    settings
+    let entries = label("depends_on").into_iter().flat_map(|list| list.split(','));
+    let services = entries.take(DEPENDENCIES_MAX).filter_map(|entry| entry.split(':').next());
+    settings.depends_on = services.map(|service| format!("{project}/{service}")).collect();
 }
 
 pub(super) fn signal_of(labels: &Labels) -> Option<Signal> {

@@ -21,9 +21,10 @@ use coffer_os::state_dir::RunDir;
 use coffer_runner::supervisor::client::{SavedDescriptors, SupervisorClient};
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use tokio::net::UnixStream;
+use tokio::net::unix::UCred;
 
 use super::ledger::Record;
-use super::plugin::{ListenerGuard, accept, listen};
+use super::plugin::{ListenerGuard, listen};
 use super::variables::Launch;
 use super::{Inner, Volumes};
 use crate::opens::{FileSet, Opened};
@@ -80,6 +81,12 @@ struct CredentialRequest {
     unit: String,
     /// The credential's name, which is also the file name in the volume.
     id: String,
+}
+
+/// A credential's value, and the audit records of the files that it comes from.
+struct Credential {
+    value: Arc<Guarded>,
+    opens: Vec<OpenDetails>,
 }
 
 /// Parses the address of systemd's end of the connection: `RANDOM/unit/UNIT/ID`.
@@ -173,22 +180,14 @@ pub fn serve(
     supervisor: &SupervisorClient,
 ) -> Option<ListenerGuard> {
     let volumes = Arc::clone(volumes?);
-    let path = run_dir.credentials_socket();
-    let socket = match listen(&path) {
-        Ok(socket) => socket,
-        Err(error) => {
-            tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
-            return None;
-        }
-    };
-
     let supervisor = supervisor.clone();
     let handler = move |stream: UnixStream| {
-        let peer = stream.peer_cred().map_or((u32::MAX, None), |peer| (peer.uid(), peer.pid()));
+        let peer = stream.peer_cred().ok();
         let address = stream.peer_addr().ok();
         let request = address.and_then(|address| parse_address(address.as_abstract_name()?));
-        // Wrap the stream right away, so that dropping it sends a refusal instead of just closing
-        // it.
+
+        // Wrap the stream before the future runs, so that dropping it sends a refusal instead of
+        // just closing it.
         let connection =
             stream.into_std().map(|stream| PendingConnection::new(stream, supervisor.clone()));
         let volumes = Arc::clone(&volumes);
@@ -199,17 +198,24 @@ pub fn serve(
         }
     };
 
-    let accepting = tokio::spawn(accept(socket, UNITS_MAX, handler)).abort_handle();
-    Some(ListenerGuard { accepting, path })
+    let path = run_dir.credentials_socket();
+    let result = listen(path.clone(), UNITS_MAX, handler);
+    if let Err(error) = &result {
+        tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
+    }
+    result.ok()
 }
 
+/// Sends a unit its credential, or refuses it by dropping the connection.
 async fn respond(
     connection: PendingConnection,
-    (uid, pid): (u32, Option<i32>),
+    peer: Option<UCred>,
     request: Option<CredentialRequest>,
     volumes: &Volumes,
 ) {
-    let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
+    // A client that cannot be identified must not pass for root.
+    let uid = peer.map_or(u32::MAX, |peer| peer.uid());
+    let pid = peer.and_then(|peer| u32::try_from(peer.pid()?).ok()).unwrap_or(0);
     let result = match &request {
         // The UID is relative to the daemon's user namespace, so root in another namespace does not
         // qualify.
@@ -217,25 +223,18 @@ async fn respond(
         None => Err(CredentialError::NoUnit),
         Some(request) => volumes.credential(request, pid).await,
     };
+
     let (unit, id) = request.map(|request| (request.unit, request.id)).unzip();
     match result {
-        Ok((opens, value)) => {
+        Ok(Credential { value, opens }) => {
             // Record the open first. The client process exits once it has the response, after which
             // its executable cannot be looked up.
-            let program = program_of(pid);
             let reader = format!("unit {}", unit.as_deref().unwrap_or_default());
-            for details in opens {
-                volumes.opens.record(OpenDetails {
-                    pid,
-                    uid,
-                    program: program.clone(),
-                    reader: reader.clone(),
-                    ..details
-                });
-            }
+            volumes.audit_root_opens(opens, pid, &reader);
             volumes.keep_for_units();
             volumes.save_ledger();
             volumes.changed.notify_one();
+
             connection.respond(value.expose());
             tracing::info!(unit, credential = id, "a systemd unit read a secret");
         }
@@ -268,7 +267,7 @@ impl Volumes {
         &self,
         request: &CredentialRequest,
         pid: u32,
-    ) -> Result<(Vec<OpenDetails>, Arc<Guarded>), CredentialError> {
+    ) -> Result<Credential, CredentialError> {
         let service = volume_of(&request.unit)?;
         let name = service.as_str();
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
@@ -282,28 +281,65 @@ impl Volumes {
             });
         }
 
-        let source = &inner.files.sources[name];
         if request.id == CREDENTIAL {
-            let held = source
-                .variable_versions()
-                .ok_or_else(|| CredentialError::NoVariables(name.to_owned()))?;
-            let Launch { json, opens, .. } = source.launch();
-            let value = Guarded::copy_of(&json)?;
-            inner.record_load(request, Record { name: name.to_owned(), held, ..Record::default() });
-            return Ok((opens, Arc::new(value)));
+            inner.load_variables(name, request)
+        } else {
+            inner.load_file(name, request, pid)
         }
+    }
 
+    /// Writes the audit records for files that a root process has received on behalf of `reader`.
+    pub(super) fn audit_root_opens(&self, opens: Vec<OpenDetails>, pid: u32, reader: &str) {
+        let program = program_of(pid);
+        for details in opens {
+            let program = program.clone();
+            let reader = reader.to_owned();
+            self.opens.record(OpenDetails { pid, uid: 0, program, reader, ..details });
+        }
+    }
+}
+
+impl Inner {
+    /// Returns all of a volume's variables as one credential. The volume must have a source.
+    fn load_variables(
+        &mut self,
+        volume: &str,
+        request: &CredentialRequest,
+    ) -> Result<Credential, CredentialError> {
+        let source = &self.files.sources[volume];
+        let Some(held) = source.variable_versions() else {
+            return Err(CredentialError::NoVariables(volume.to_owned()));
+        };
+
+        let Launch { json, opens, .. } = source.launch();
+        let value = Arc::new(Guarded::copy_of(&json)?);
+        self.record_load(request, Record { name: volume.to_owned(), held, ..Record::default() });
+        Ok(Credential { value, opens })
+    }
+
+    /// Returns one of a volume's files as a credential. The volume must have a source.
+    fn load_file(
+        &mut self,
+        volume: &str,
+        request: &CredentialRequest,
+        pid: u32,
+    ) -> Result<Credential, CredentialError> {
+        let source = &self.files.sources[volume];
         let missing =
-            || CredentialError::NoSecret { volume: name.to_owned(), id: request.id.clone() };
+            || CredentialError::NoSecret { volume: volume.to_owned(), id: request.id.clone() };
         let (mut file, mut held) = source.credential(&request.id).ok_or_else(missing)?;
+
+        // systemd loads a certificate and its key separately. Keep one start of a unit on one
+        // version, so that they match even if a renewal comes in between.
         let mut opened = Opened::default();
         if source.is_certificate(file) {
-            let start = inner.ledger.starts.entry(request.unit.clone()).or_default();
+            let start = self.ledger.starts.entry(request.unit.clone()).or_default();
             let version = start.pin(pid, file.name.as_str(), file.version);
             let files =
                 if version == file.version { &source.files } else { &source.previous_certificates };
             let pinned = source.certificate_credential(&request.id, version);
             (file, held) = pinned.ok_or(CredentialError::Replaced)?;
+
             let set = FileSet { files, ..source.file_set() };
             if let Some(certificate) = set.track(file) {
                 opened.record(&certificate);
@@ -312,15 +348,11 @@ impl Volumes {
 
         let details = source.open_details(file).ok_or_else(missing)?;
         let value = Arc::clone(&file.content);
-        inner.record_load(
-            request,
-            Record { name: name.to_owned(), held, opened, ..Record::default() },
-        );
-        Ok((vec![details], value))
+        let load = Record { name: volume.to_owned(), held, opened, ..Record::default() };
+        self.record_load(request, load);
+        Ok(Credential { value, opens: vec![details] })
     }
-}
 
-impl Inner {
     fn record_load(&mut self, request: &CredentialRequest, load: Record) {
         *self.ledger.loads_counted.entry(request.unit.clone()).or_default() += 1;
         self.ledger.unit_volumes.insert(load.name.clone());
@@ -408,8 +440,8 @@ mod tests {
             let source = source(number, vec![file("pw", value)]);
             volumes.assign([("shop".to_owned(), source.task)].into());
             volumes.publish("shop", source).unwrap();
-            let (_, content) = volumes.credential(&request("pw"), 1).await.ok().unwrap();
-            assert_eq!(content.expose(), value);
+            let credential = volumes.credential(&request("pw"), 1).await.ok().unwrap();
+            assert_eq!(credential.value.expose(), value);
         }
         let result = volumes.credential(&request("other"), 1).await;
         assert!(matches!(result, Err(CredentialError::NoSecret { .. })));

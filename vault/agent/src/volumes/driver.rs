@@ -97,11 +97,12 @@ impl Volumes {
 
     /// Handles an engine's request to remove a volume.
     pub(super) fn remove(&self, engine: EngineKind, name: &str) -> Result<(), VolumeError> {
+        // This validates the name before it becomes part of a path.
         self.path(engine, name)?;
         fs::remove_file(registry_dir(&self.state_dir, engine).join(name))?;
         self.changed.notify_one();
 
-        // The other engine's containers have the same files.
+        // Keep the files if the other engine still has the volume.
         if is_registered(&self.state_dir, name) {
             return Ok(());
         }
@@ -116,6 +117,8 @@ impl Volumes {
             mount_points::unmount_volume(&self.mount_dir, name);
         }
         drop(inner);
+
+        // If units use the volume too, it needs a new copy in the kernel.
         self.keep_for_units();
         self.save_ledger();
         Ok(())

@@ -29,30 +29,27 @@ pub(crate) fn field_files(
     files: &[File],
     previous: Option<&Source>,
 ) -> Result<Vec<File>, String> {
-    let previous = previous.map_or_default(Source::files_by_path);
+    let previous_files = previous.map_or_default(Source::files_by_path);
 
     let mut built = BTreeMap::new();
     for grant in spec.grants.iter().filter(|grant| spec.takes_fields_of(grant)) {
         let Some(object) = files.iter().find(|file| is_from(file, grant)) else { continue };
-        let variables = spec.field_variables(grant, object.content.expose());
-        let variables = variables.map_err(|error| format!("secret {}: {error}", grant.name))?;
+        let variables = spec
+            .field_variables(grant, object.content.expose())
+            .map_err(|error| format!("secret {}: {error}", grant.name))?;
 
         for (variable, value) in variables.values {
             let name = FileName::parse(&format!("{FIELDS_DIR}/{variable}"));
             let name = name.map_err(|error| format!("cannot set {variable}: {error}"))?;
 
-            // The node recognizes an unchanged file by its buffer.
+            // The node recognizes an unchanged file by its buffer, so keep that if possible.
             let value = value.expose();
-            let content = match previous.get(name.as_str()) {
-                Some(old)
-                    if old.modified_ns == object.modified_ns && old.content.expose() == value =>
-                {
-                    Arc::clone(&old.content)
-                }
-                Some(_) | None => {
-                    let copy = Guarded::copy_of(value);
-                    Arc::new(copy.map_err(|error| error.to_string())?)
-                }
+            let unchanged = previous_files.get(name.as_str()).filter(|old| {
+                old.modified_ns == object.modified_ns && old.content.expose() == value
+            });
+            let content = match unchanged {
+                Some(old) => Arc::clone(&old.content),
+                None => Arc::new(Guarded::copy_of(value).map_err(|error| error.to_string())?),
             };
             built.insert(variable, File { name, content, ..object.clone() });
         }

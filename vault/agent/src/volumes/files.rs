@@ -13,6 +13,7 @@ use coffer_fusefs::ram::RamFiles;
 use coffer_os::clock;
 use tokio::time::{Instant, timeout_at};
 
+use super::ledger::Ledger;
 use super::manifest::Manifest;
 use super::source::Volume;
 use super::{Inner, Source, Volumes, engines, mount_points, restored};
@@ -46,6 +47,11 @@ impl Inner {
 
     pub(super) fn has(&self, name: &str) -> bool {
         self.has_source(name) || self.files.volumes.get(name).is_some_and(|volume| !volume.is_empty)
+    }
+
+    /// Returns whether a container or a unit has used a volume on this node.
+    pub(super) fn was_used(&self, name: &str) -> bool {
+        self.files.volumes.contains_key(name) || self.ledger.unit_volumes.contains(name)
     }
 
     pub(super) fn source(&self, name: &str) -> Option<&Source> {
@@ -84,24 +90,16 @@ impl Inner {
 
     /// Returns the volumes that have files on this node.
     pub(super) fn names(&self) -> BTreeSet<String> {
-        self.files
-            .volumes
-            .keys()
-            .chain(self.files.sources.keys())
-            .filter(|name| self.has(name))
-            .cloned()
-            .collect()
+        let names = self.files.volumes.keys().chain(self.files.sources.keys());
+        names.filter(|name| self.has(name)).cloned().collect()
     }
 }
 
 impl Volumes {
     /// Returns the files that this node has of a volume.
     pub(crate) fn source(&self, facts: &TaskMetadata) -> Option<Source> {
-        self.inner
-            .lock()
-            .source(&facts.service_name)
-            .filter(|source| source.service == facts.service)
-            .cloned()
+        let inner = self.inner.lock();
+        inner.source(&facts.service_name).filter(|source| source.service == facts.service).cloned()
     }
 
     /// Returns the files of a volume that the cluster lost in a restore, for the new volume that has
@@ -114,11 +112,8 @@ impl Volumes {
     /// Atomically replaces a volume's files, unless it has been taken from this node meanwhile.
     pub(crate) fn publish(&self, name: &str, source: Source) -> io::Result<()> {
         let inner = &mut *self.inner.lock();
-        if inner
-            .placement
-            .assigned
-            .as_ref()
-            .is_some_and(|placed| placed.get(name) != Some(&source.task))
+        if let Some(placed) = &inner.placement.assigned
+            && placed.get(name) != Some(&source.task)
         {
             return Ok(());
         }
@@ -126,13 +121,15 @@ impl Volumes {
         self.replace_files(inner, name, source)
     }
 
+    /// Switches a volume to new files, and updates the records of what its holders have.
     pub(super) fn replace_files(
         &self,
         inner: &mut Inner,
         name: &str,
         source: Source,
     ) -> io::Result<()> {
-        // Containers may still see the files of an earlier volume with this name.
+        // A volume with a tag must show no files, but containers may still have the mount of an
+        // earlier volume with this name. Abandon that mount, rather than filling it.
         let was_hidden = inner.source(name).is_some_and(|previous| previous.tag.is_some());
         if let Some(volume) = inner.files.volumes.get_mut(name)
             && source.tag.is_some()
@@ -143,50 +140,30 @@ impl Volumes {
         }
 
         let previous = inner.files.sources.get(name);
-        let is_unchanged = previous.is_some_and(|previous| previous.has_same_files(&source));
-        let has_newer = previous
-            .into_iter()
-            .chain([&source])
-            .any(|source| source.newer_paths().next().is_some());
         if let Some(volume) = inner.files.volumes.get_mut(name) {
-            if !is_unchanged {
+            if previous.is_none_or(|previous| !previous.has_same_files(&source)) {
                 volume.replace(previous.map_or(&[], |previous| &previous.files), &source.files)?;
             }
             volume.is_empty = false;
         }
-        if inner.ledger.shown.contains_key(name) {
-            let mut before = previous.map_or_default(|previous| previous.file_set().track_all());
-            for file in &mut before {
-                file.is_recovered = previous.is_some_and(|previous| previous.is_recovered);
-            }
-            let switch = Switch::new(&before, &source.file_set().track_all());
-            let containers = inner
-                .ledger
-                .containers
-                .iter_mut()
-                .chain(&mut inner.ledger.launches)
-                .filter(|(key, _)| key.1 == name);
-            containers.for_each(|(_, record)| record.opened.follow(&switch));
+
+        follow_opens(&mut inner.ledger, name, previous, &source);
+        if let Some(previous) = previous {
+            renumber_held(&mut inner.ledger, name, previous, &source);
         }
-        for version in previous.iter().flat_map(|previous| previous.reused_numbers(&source)) {
-            inner.ledger.mark_lost(name, version, HeldVersion::LOST);
-        }
-        // The holders of a version that was only renumbered are still up to date.
-        let previously_held = previous.filter(|_| is_unchanged).map_or_default(Source::held);
-        let held = source.held();
-        for version in previously_held.into_iter().filter(|version| !held.contains(version)) {
-            inner.ledger.mark_lost(name, version, version.version | restored::LOST);
-        }
+
+        // A survey is needed only if the volume may have holders, or lost files to report.
+        let has_lost_files = previous
+            .into_iter()
+            .chain([&source])
+            .any(|source| source.newer_paths().next().is_some());
         inner.files.sources.insert(name.to_owned(), source);
         inner.files.inherited.remove(name);
         inner.record_files(name, &self.opens);
-        if has_newer
-            || inner.files.volumes.contains_key(name)
-            || inner.ledger.unit_volumes.contains(name)
-            || engines::is_registered(&self.state_dir, name)
-        {
+        if has_lost_files || inner.was_used(name) || engines::is_registered(&self.state_dir, name) {
             self.changed.notify_one();
         }
+
         self.published.notify_waiters();
         Ok(())
     }
@@ -221,6 +198,7 @@ impl Volumes {
             }
         }
 
+        // Keep a mount that an engine has, so that its containers see the files if they return.
         if !volume.is_shared {
             inner.files.volumes.remove(name);
             mount_points::unmount_volume(&self.mount_dir, name);
@@ -264,6 +242,40 @@ impl Volumes {
                 return;
             }
             published.await;
+        }
+    }
+}
+
+/// Tells the records of what a volume's containers have opened about its new files.
+fn follow_opens(ledger: &mut Ledger, name: &str, previous: Option<&Source>, next: &Source) {
+    if !ledger.shown.contains_key(name) {
+        return;
+    }
+
+    let mut before = previous.map_or_default(|previous| previous.file_set().track_all());
+    for file in &mut before {
+        file.is_recovered = previous.is_some_and(|previous| previous.is_recovered);
+    }
+
+    let switch = Switch::new(&before, &next.file_set().track_all());
+    for ((_, volume), record) in ledger.containers.iter_mut().chain(&mut ledger.launches) {
+        if volume == name {
+            record.opened.follow(&switch);
+        }
+    }
+}
+
+/// Renumbers the versions that a volume's holders have, where the cluster has lost them.
+fn renumber_held(ledger: &mut Ledger, name: &str, previous: &Source, next: &Source) {
+    for version in previous.reused_numbers(next) {
+        ledger.mark_lost(name, version, HeldVersion::LOST);
+    }
+
+    // The holders of a version that was only renumbered are still up to date.
+    if previous.has_same_files(next) {
+        let held = next.held();
+        for version in previous.held().into_iter().filter(|version| !held.contains(version)) {
+            ledger.mark_lost(name, version, version.version | restored::LOST);
         }
     }
 }

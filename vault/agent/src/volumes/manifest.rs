@@ -88,6 +88,7 @@ impl Manifest {
 }
 
 impl Entry {
+    /// Reads this file into guarded memory. Returns `None` if it is missing or cannot be read.
     fn read(&self, root: BorrowedFd<'_>) -> Option<File> {
         let name = FileName::parse(&self.name).ok()?;
         // Do not wait for a holder that holds a lease on the file.
@@ -95,10 +96,11 @@ impl Entry {
         let mut file = fs::File::from(openat(root, name.as_str(), flags, Mode::empty()).ok()?);
         let metadata = file.metadata().ok()?;
 
-        let mut is_read = true;
-        let content = Guarded::filled(metadata.len().try_into().ok()?, |buffer| {
-            is_read = file.read_exact(buffer).is_ok();
-        });
+        let length = metadata.len().try_into().ok()?;
+        let mut read_result = Ok(());
+        let content =
+            Guarded::filled(length, |buffer| read_result = file.read_exact(buffer)).ok()?;
+        read_result.ok()?;
 
         Some(File {
             name,
@@ -109,7 +111,7 @@ impl Entry {
             version: self.version,
             inputs_hash: self.inputs_hash,
             modified_ns: self.modified_ns,
-            content: Arc::new(content.ok().filter(|_| is_read)?),
+            content: Arc::new(content),
         })
     }
 }

@@ -51,27 +51,31 @@ pub(super) fn mount_for_engine(
     let mount_point = engine_path(dir, name);
     let namespace: OwnedFd = fs::File::open(format!("/proc/{engine_pid}/ns/mnt"))?.into();
 
-    let result = std::thread::scope(|scope| {
+    // Use a thread of its own, which is left in the engine's namespace.
+    std::thread::scope(|scope| {
         let mounter = scope.spawn(|| {
             // A thread cannot switch mount namespaces while it shares its root and working
             // directory with other threads.
             unshare_mounts()?;
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
-
-            let mounted_device = rustix::fs::stat(&mount_point).map(|stat| stat.st_dev);
-            if mounted_device == rustix::fs::fstat(tree).map(|stat| stat.st_dev) {
-                // Leave the existing mount alone, because a container may be about to use it.
-                return Ok(());
-            }
-
-            // Unmount anything else at this path, since it belongs to a removed volume. Containers
-            // have their own mounts, so they are unaffected.
-            rustix::mount::unmount(&mount_point, UnmountFlags::DETACH).ok();
-            attach(dir, &mount_point, tree.as_fd())
+            attach_unless_mounted(dir, &mount_point, tree.as_fd())
         });
         mounter.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
-    });
-    result.map(|()| mount_point)
+    })?;
+    Ok(mount_point)
+}
+
+fn attach_unless_mounted(dir: &Path, mount_point: &Path, tree: BorrowedFd<'_>) -> io::Result<()> {
+    let mounted_device = rustix::fs::stat(mount_point).map(|stat| stat.st_dev);
+    if mounted_device == rustix::fs::fstat(tree).map(|stat| stat.st_dev) {
+        // Leave the existing mount alone, because a container may be about to use it.
+        return Ok(());
+    }
+
+    // Unmount anything else at this path, since it belongs to a removed volume. Containers have
+    // their own mounts, so they are unaffected.
+    rustix::mount::unmount(mount_point, UnmountFlags::DETACH).ok();
+    attach(dir, mount_point, tree)
 }
 
 pub(super) fn unmount_volume(dir: &Path, name: &str) {

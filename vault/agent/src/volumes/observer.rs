@@ -17,6 +17,7 @@ use coffer_audit::secret_access::{OpenDetails, program_of, sanitize_program_path
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
+use coffer_runner::ContainerHolder;
 use nix::errno::Errno;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use parking_lot::Mutex;
@@ -84,6 +85,27 @@ pub(super) struct PendingOpens {
     pins: BTreeMap<u64, OwnedFd>,
     /// The number of entries in `opens` for each volume.
     counts: BTreeMap<String, usize>,
+}
+
+impl PendingOpens {
+    /// Returns whether another of a volume's opens may be recorded with its process details.
+    fn has_room(&self, volume: &str) -> bool {
+        self.counts.get(volume).is_none_or(|count| *count < PENDING_MAX)
+    }
+
+    fn add(&mut self, volume: String, origin: Origin, file: BorrowedFd<'_>, details: OpenDetails) {
+        if let Origin::Mount(mount) = origin
+            && let Ok(pin) = file.try_clone_to_owned()
+        {
+            self.pins.entry(mount).or_insert(pin);
+        }
+
+        let (_, repeats) = self.opens.entry((origin, details)).or_insert_with(|| (clock::now(), 0));
+        if *repeats == 0 {
+            *self.counts.entry(volume).or_default() += 1;
+        }
+        *repeats += 1;
+    }
 }
 
 impl Inner {
@@ -257,6 +279,7 @@ pub(super) fn catch_up(volumes: &Volumes) {
     }
 }
 
+/// Notes one open for the next survey, and queues it for the audit log.
 fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
     // An event without a file means that the kernel's queue overflowed.
     let Some(file) = event.fd() else { return volumes.record_lost_opens(queue) };
@@ -264,6 +287,8 @@ fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
     if pid == std::process::id() {
         return;
     }
+
+    // Inspect the process before the file, because it may exit at any moment.
     let lineage = {
         let reads = volumes.reads.lock();
         lineage::of(pid, |pid| reads.inits.contains(&pid))
@@ -272,30 +297,29 @@ fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     // Read this last: success proves that the process was still alive during the lookups above.
     let program = program_of(pid);
+
     let Ok(stat) = rustix::fs::fstat(file) else { return };
-    let Some((volume, (details, tracked))) = volumes.find_open_details(&stat) else { return };
-    let inode = (stat.st_dev, stat.st_ino);
-    if tracked.is_some_and(|tracked| {
-        volumes.reads.lock().add(lineage, (file, inode), volume.clone(), tracked)
-    }) {
-        volumes.changed.notify_one();
+    let Some((volume, (mut details, tracked))) = volumes.find_open_details(&stat) else { return };
+    if let Some(tracked) = tracked {
+        let inode = (stat.st_dev, stat.st_ino);
+        let needs_survey = volumes.reads.lock().add(lineage, file, inode, volume.clone(), tracked);
+        if needs_survey {
+            volumes.changed.notify_one();
+        }
     }
+
     let origin = match parse_container_id(&groups) {
         Some(id) => Origin::Container(id.to_owned()),
         None if !program.is_empty() => Origin::Host,
+        // The process is gone, so only the mount that it used can identify its container.
         None => Origin::Mount(mount_of(file).unwrap_or(0)),
     };
-    let detailed = OpenDetails { pid, uid: uid.unwrap_or(details.uid), program, ..details.clone() };
-    let pending = &mut *volumes.pending.lock();
-    if let (Origin::Mount(mount), Ok(pin)) = (&origin, file.try_clone_to_owned()) {
-        pending.pins.entry(*mount).or_insert(pin);
-    }
 
-    let count = pending.counts.entry(volume).or_default();
-    let details = if *count < PENDING_MAX { detailed } else { details };
-    let (_, repeats) = pending.opens.entry((origin, details)).or_insert_with(|| (clock::now(), 0));
-    *count += usize::from(*repeats == 0);
-    *repeats += 1;
+    let pending = &mut *volumes.pending.lock();
+    if pending.has_room(&volume) {
+        details = OpenDetails { pid, uid: uid.unwrap_or(details.uid), program, ..details };
+    }
+    pending.add(volume, origin, file, details);
     volumes.opened.notify_one();
 }
 
@@ -326,24 +350,17 @@ async fn record_pending(volumes: &Volumes) {
         return;
     }
 
-    let users = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.containers()).await;
-    let mut users = users.ok().and_then(Result::ok).unwrap_or_default();
-    let mut mounts = BTreeMap::new();
+    // If the engine does not answer, the opens are still recorded, only with fewer names.
+    let listing = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.containers()).await;
+    let mut containers = listing.ok().and_then(Result::ok).unwrap_or_default();
     // Try the exited containers too, but last. The engine lists a restarted container as exited
     // until its start is complete, and an inspection waits for that.
-    users.sort_by_key(|user| user.state == "exited");
-    for user in &users {
-        if pins.keys().all(|mount| mounts.contains_key(mount)) {
-            break;
-        }
-        let engine = volumes.engine(user.engine);
-        let details = timeout(ENGINE_RESPONSE_TIMEOUT, engine.inspect(&user.id)).await;
-        let pid = details.ok().and_then(|details| details.ok()?.pid());
-        mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
-    }
+    containers.sort_by_key(|container| container.state == "exited");
+    let mounts = names_by_mount(volumes, &containers, &pins).await;
 
     // Keep the previous round's names, in case a container was just removed.
-    let latest = users.iter().map(|user| (user.id.clone(), user.name.clone())).collect();
+    let latest =
+        containers.iter().map(|container| (container.id.clone(), container.name.clone())).collect();
     let previous_names = std::mem::replace(&mut *names, latest);
 
     for ((origin, details), (timestamp, count)) in opens {
@@ -359,6 +376,26 @@ async fn record_pending(volumes: &Volumes) {
         };
         volumes.opens.record_earlier(timestamp, OpenDetails { reader, ..details }, count);
     }
+}
+
+/// Returns the name of the container for each mount, as far as is needed to cover those in `pins`.
+async fn names_by_mount<'a>(
+    volumes: &Volumes,
+    containers: &'a [ContainerHolder],
+    pins: &BTreeMap<u64, OwnedFd>,
+) -> BTreeMap<u64, &'a String> {
+    let mut names = BTreeMap::new();
+    for container in containers {
+        if pins.keys().all(|mount| names.contains_key(mount)) {
+            break;
+        }
+
+        let inspection = volumes.engine(container.engine).inspect(&container.id);
+        let Ok(Ok(details)) = timeout(ENGINE_RESPONSE_TIMEOUT, inspection).await else { continue };
+        let Some(pid) = details.pid() else { continue };
+        names.extend(mounts_of(pid).into_iter().map(|mount| (mount, &container.name)));
+    }
+    names
 }
 
 pub(super) fn mount_of(file: BorrowedFd<'_>) -> Option<u64> {

@@ -29,23 +29,26 @@ impl Volumes {
         inner.files.volumes.get(name).map_or(0, |volume| volume.files.pinned_bytes())
     }
 
-    /// Returns the error for a volume that is at the limit.
+    /// Returns the error for a volume that is at the limit, naming the containers to restart.
     pub(crate) async fn describe_pinned(&self, name: &str, bytes: usize) -> String {
         let containers = self.inner.lock().ledger.containers.clone();
-        let mut names: BTreeMap<_, _> = containers
+        let mut suspects: BTreeMap<_, _> = containers
             .into_iter()
             .filter(|((_, volume), _)| volume == name)
             .map(|((id, _), record)| (id, record.name))
             .collect();
 
-        // A file can also be held without a descriptor. Then it may be any of them.
-        let ids = names.keys().cloned().collect();
+        // Narrow them down to those with a descriptor for an old file. A file can also be held
+        // without one, so if there are none, any of the containers may be the cause.
+        let ids = suspects.keys().cloned().collect();
         let found = tokio::task::spawn_blocking(move || with_old_files(&ids)).await;
-        if let Some(found) = found.ok().filter(|found| !found.is_empty()) {
-            names.retain(|id, _| found.contains(id));
+        if let Ok(found) = found
+            && !found.is_empty()
+        {
+            suspects.retain(|id, _| found.contains(id));
         }
 
-        let names: Vec<_> = names.into_values().take(NAMES_SHOWN).collect();
+        let names: Vec<_> = suspects.into_values().take(NAMES_SHOWN).collect();
         let holder = if names.is_empty() {
             "a process on this node".to_owned()
         } else {

@@ -67,6 +67,7 @@ impl Source {
             Err(path) => (None, path.to_owned()),
         };
 
+        // The container holds only the secrets that it started with, or will start with next.
         let launched = launch.iter().flat_map(|launch| &launch.held);
         let named: BTreeSet<_> =
             launched.chain(next.iter().flatten()).map(|version| version.object).collect();
@@ -79,6 +80,7 @@ impl Source {
             team: self.team.clone(),
             opened: launch.map_or_default(|launch| launch.opened.versions(&BTreeSet::new())),
             is_partial: true,
+            // It has placeholders, but there is no record of the values that it was given.
             is_unobserved: launch.is_none() && !references.is_empty(),
             ..Mount::default()
         }

@@ -33,6 +33,16 @@ impl Inner {
         self.placement.assigned.as_ref().is_some_and(|placed| !placed.contains_key(name))
     }
 
+    /// Returns whether a holder of a volume is running, or may be because the engine is not
+    /// answering.
+    fn may_have_running_holder(&self, name: &str, surveyor: &Surveyor) -> bool {
+        let Ledger { containers, loads, shown, .. } = &self.ledger;
+        let is_unknown = surveyor.engine_error.is_some() && shown.contains_key(name);
+        is_unknown
+            || containers.keys().any(|(_, volume)| volume == name)
+            || loads.values().any(|load| load.name == name)
+    }
+
     /// Lists the files that the cluster has lost, as `VolumeReport::newer_files` does.
     pub(super) fn newer_files(&self) -> Vec<String> {
         let paths = self.files.sources.iter().flat_map(|(name, source)| {
@@ -65,9 +75,7 @@ impl Volumes {
         let name = &facts.service_name;
         let mut source = self.source(facts)?;
         let inner = &mut *self.inner.lock();
-        let was_used =
-            inner.files.volumes.contains_key(name) || inner.ledger.unit_volumes.contains(name);
-        if !was_used || assignment.desired >= TaskState::Remove {
+        if !inner.was_used(name) || assignment.desired >= TaskState::Remove {
             self.remove_files(inner, name);
             return None;
         }
@@ -84,7 +92,7 @@ impl Volumes {
 
     /// Removes replaced files, and the volumes that are no longer placed on this node once their
     /// holders are gone or have been stopped for a while. Returns whether any such volume remains.
-    pub(super) fn release_unused(&self, survey: &Surveyor) -> bool {
+    pub(super) fn release_unused(&self, surveyor: &Surveyor) -> bool {
         let inner = &mut *self.inner.lock();
         for volume in inner.files.volumes.values() {
             volume.files.remove_replaced(REPLACED_RETENTION);
@@ -94,14 +102,13 @@ impl Volumes {
         let mut retained = inner.names();
         retained.retain(|name| inner.is_absent(name));
         for name in retained {
-            let Ledger { containers, loads, shown, unit_volumes, .. } = &inner.ledger;
-            let may_be_running = containers.keys().any(|(_, volume)| *volume == name)
-                || loads.values().any(|load| load.name == name)
-                || survey.engine_error.is_some() && shown.contains_key(&name);
+            let may_be_running = inner.may_have_running_holder(&name, surveyor);
+            // A volume that the cluster has not displaced may be about to be placed here again.
             let may_restart = !inner.placement.displaced.contains(&name)
-                || unit_volumes.contains(&name)
-                || survey.containers.values().any(|user| user.volumes.contains(&name));
+                || inner.ledger.unit_volumes.contains(&name)
+                || surveyor.containers.values().any(|container| container.volumes.contains(&name));
 
+            // The retention period begins when the last holder has stopped.
             let since = match idle_since.get(&name) {
                 Some(&since) if !may_be_running => since,
                 _ => Instant::now(),

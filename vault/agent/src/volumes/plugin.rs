@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// A guard that stops the listener when dropped.
 pub struct ListenerGuard {
-    pub(super) accepting: AbortHandle,
-    pub(super) path: PathBuf,
+    accepting: AbortHandle,
+    path: PathBuf,
 }
 
 impl Drop for ListenerGuard {
@@ -59,25 +59,30 @@ pub(super) fn serve(
     engine: EngineKind,
     volumes: Arc<Volumes>,
 ) -> io::Result<ListenerGuard> {
-    let socket = listen(&path)?;
-    let handler = move |stream| serve_connection(stream, engine, Arc::clone(&volumes));
-    let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, handler)).abort_handle();
-    Ok(ListenerGuard { accepting, path })
+    listen(path, CONNECTIONS_MAX, move |stream| {
+        serve_connection(stream, engine, Arc::clone(&volumes))
+    })
 }
 
-/// Binds a root-only socket, replacing any stale one.
-pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
-    match std::fs::remove_file(path) {
+/// Binds a root-only socket, replacing any stale one, and serves it until the guard is dropped.
+pub(super) fn listen<Handler: Future<Output = ()> + Send + 'static>(
+    path: PathBuf,
+    connections_max: usize,
+    handler: impl Fn(UnixStream) -> Handler + Send + 'static,
+) -> io::Result<ListenerGuard> {
+    match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(_) | Ok(()) => {}
     }
-    let socket = UnixListener::bind(path)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
-    Ok(socket)
+    let socket = UnixListener::bind(&path)?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+
+    let accepting = tokio::spawn(accept(socket, connections_max, handler)).abort_handle();
+    Ok(ListenerGuard { accepting, path })
 }
 
 /// Serves up to `connections_max` connections at a time. The rest wait in the kernel's backlog.
-pub(super) async fn accept<Handler>(
+async fn accept<Handler>(
     socket: UnixListener,
     connections_max: usize,
     handler: impl Fn(UnixStream) -> Handler,
@@ -175,6 +180,7 @@ async fn respond(
     response
 }
 
+/// Handles one call of the plugin protocol, such as `VolumeDriver.Mount`.
 async fn dispatch(
     volumes: &Arc<Volumes>,
     Caller { engine, pid }: Caller,
@@ -182,16 +188,14 @@ async fn dispatch(
     request: &VolumeRequest,
 ) -> Result<VolumeResponse, VolumeError> {
     let name = request.name.as_str();
-    let entry = |name: &str| {
-        volumes
-            .path(engine, name)
-            .map(|mountpoint| VolumeEntry { name: name.to_owned(), mountpoint })
-    };
+    // The protocol reports success as an empty error.
     let success = VolumeResponse::Err(String::new());
+
     match call {
         "Plugin.Activate" => {
-            // Podman mounts a volume only for its first container, but each of its processes says
-            // hello. That of its API may have been started by a survey.
+            // Podman mounts a volume only for its first container, but each Podman process
+            // activates the plugin, so this may be the only sign of a start. Ignore its API
+            // service, which a survey itself may have started.
             if engine == EngineKind::Podman && unit_of(pid).as_deref() != Some(PODMAN_SERVICE) {
                 volumes.expect_containers();
             }
@@ -203,12 +207,12 @@ async fn dispatch(
             Some(options) if !options.is_empty() => Err(VolumeError::Options),
             _ => volumes.create(engine, name).map(|()| success),
         },
-        "VolumeDriver.Get" => entry(name).map(VolumeResponse::Volume),
+        "VolumeDriver.Get" => volume_entry(volumes, engine, name).map(VolumeResponse::Volume),
         "VolumeDriver.Path" => volumes.path(engine, name).map(VolumeResponse::Mountpoint),
         "VolumeDriver.List" => {
-            let entries: Result<_, _> =
-                volumes.names(engine).iter().map(|name| entry(name)).collect();
-            entries.map(VolumeResponse::Volumes)
+            let names = volumes.names(engine);
+            let entries = names.iter().map(|name| volume_entry(volumes, engine, name));
+            Ok(VolumeResponse::Volumes(entries.collect::<Result<_, _>>()?))
         }
         "VolumeDriver.Mount" => {
             if engine == EngineKind::Podman {
@@ -232,4 +236,12 @@ async fn dispatch(
         }
         _ => Err(VolumeError::Call(call.to_owned())),
     }
+}
+
+fn volume_entry(
+    volumes: &Volumes,
+    engine: EngineKind,
+    name: &str,
+) -> Result<VolumeEntry, VolumeError> {
+    Ok(VolumeEntry { name: name.to_owned(), mountpoint: volumes.path(engine, name)? })
 }

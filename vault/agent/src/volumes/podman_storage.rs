@@ -36,6 +36,7 @@ impl Storage {
         }
     }
 
+    /// Returns the storage that a process has chosen. `process` is its directory in `/proc`.
     fn of_process(process: &Path, default_config: &str) -> Self {
         let working_dir = process.join("cwd");
 
@@ -45,6 +46,7 @@ impl Storage {
         });
         let mut storage = Self::from_config(config.as_deref().unwrap_or(default_config));
 
+        // Flags override the configuration file.
         let mut args = read_list(&process.join("cmdline")).into_iter();
         while let Some(arg) = args.next() {
             let root = match arg.split_once('=') {
@@ -53,7 +55,8 @@ impl Storage {
                 Some(_) | None => None,
             };
 
-            // The container's own command may have such a flag too, but not for Podman's files.
+            // The container's own command may have such a flag too, so accept only a directory that
+            // contains Podman's files.
             let root = root.and_then(|root| fs::canonicalize(working_dir.join(root)).ok());
             if let Some(root) = root.filter(|root| root.join("libpod").is_dir()) {
                 storage.root = root;

@@ -47,7 +47,8 @@ impl Reads {
     pub(super) fn add(
         &mut self,
         lineage: Option<Vec<Process>>,
-        (descriptor, inode): (BorrowedFd<'_>, (u64, u64)),
+        descriptor: BorrowedFd<'_>,
+        inode: (u64, u64),
         volume: String,
         file: Arc<TrackedFile>,
     ) -> bool {

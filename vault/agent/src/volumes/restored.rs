@@ -61,6 +61,7 @@ impl Source {
             return false;
         }
 
+        // Forget the last change, because its index belongs to the log before the restore.
         self.restore.epoch = volume.restore_epoch;
         let (last_index, _) = std::mem::take(&mut self.last_change);
         if last_index <= volume.restore_index {
@@ -71,10 +72,14 @@ impl Source {
         for file in self.files.iter_mut().filter(|file| !is_certified(file, spec)) {
             let mut grants = spec.grants.iter().zip(&assignment.versions);
             match grants.find(|(grant, _)| is_from(file, grant)) {
+                // The backup has this very version.
                 Some((_, version)) if version.map(u64::from) == Some(file.version) => {}
                 Some(_) => file.version |= u64::from(LOST),
+                // Without a grant, the file was removed on purpose, or granted after the backup.
                 None if was_removed(file, volume) => {}
-                None => _ = self.restore.ungranted.insert(file.name.as_str().to_owned()),
+                None => {
+                    self.restore.ungranted.insert(file.name.as_str().to_owned());
+                }
             }
         }
 

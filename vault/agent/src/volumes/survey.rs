@@ -14,7 +14,7 @@ use coffer_core::service::volume::HolderKind;
 use coffer_runner::{ContainerHolder, EngineKind, InspectedContainer, StopRequest};
 use tokio::time::timeout;
 
-use super::Volumes;
+use super::{Inner, Volumes};
 
 /// The state that is carried from one survey to the next.
 #[derive(Default)]
@@ -42,17 +42,12 @@ pub(super) struct Surveyor {
 }
 
 impl Surveyor {
+    /// Describes the volumes and their holders. A failed query is noted in `engine_error` or
+    /// `systemd_error`.
     pub(super) async fn survey(&mut self, volumes: &Volumes, restarts: &Restarts) -> Survey {
-        // The report vouches only for these files, because the survey finds all opens of older ones.
-        let mut survey = Survey::default();
-        {
-            let inner = volumes.inner.lock();
-            for name in inner.names() {
-                survey.shown.insert(name.clone(), inner.visible_versions(&name));
-            }
-            survey.mounted = inner.ledger.shown.keys().cloned().collect();
-            survey.mounted.retain(|name| inner.files.volumes.contains_key(name));
-        }
+        // List the files first. The report can vouch only for these, because the queries below find
+        // all opens of older ones.
+        let mut survey = survey_files(&volumes.inner.lock());
 
         self.engine_error = self.survey_engine(volumes, restarts, &mut survey).await.err();
         let mut engines = self.containers.values().map(|container| container.engine);
@@ -67,6 +62,7 @@ impl Surveyor {
         survey
     }
 
+    /// Adds the containers to the survey. Fails only if an unanswered query may hide a holder.
     async fn survey_engine(
         &mut self,
         volumes: &Volumes,
@@ -81,21 +77,31 @@ impl Surveyor {
             return Ok(());
         }
 
-        let result =
-            timeout(ENGINE_RESPONSE_TIMEOUT, self.refresh(volumes, restarts, survey)).await;
-        let result = result
+        let result = timeout(ENGINE_RESPONSE_TIMEOUT, self.refresh(volumes, restarts, survey))
+            .await
             .unwrap_or_else(|_| Err("cannot query the container engine: timed out".to_owned()));
 
         // Turning the driver off is how an operator says that the engine is gone for good.
-        if result.is_ok() || !is_serving && survey.mounted.is_empty() {
+        let has_mounts = !survey.mounted.is_empty();
+        let is_engine_retired = !is_serving && !has_mounts;
+        if result.is_ok() || is_engine_retired {
             survey.answering.insert(HolderKind::Container);
         }
 
         // A host that only runs units may have no engine at all.
         let had_containers = restarts.holders().any(|(seen, _)| seen.kind == HolderKind::Container);
-        match result {
-            Err(error) if !survey.mounted.is_empty() || had_containers && is_serving => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        let expects_engine = has_mounts || (had_containers && is_serving);
+        if expects_engine { result } else { Ok(()) }
     }
+}
+
+/// Starts a survey with the versions that each volume shows, and the volumes that are mounted.
+fn survey_files(inner: &Inner) -> Survey {
+    let mut survey = Survey::default();
+    for name in inner.names() {
+        survey.shown.insert(name.clone(), inner.visible_versions(&name));
+    }
+    survey.mounted = inner.ledger.shown.keys().cloned().collect();
+    survey.mounted.retain(|name| inner.files.volumes.contains_key(name));
+    survey
 }

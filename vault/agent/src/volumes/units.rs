@@ -33,6 +33,20 @@ pub(super) struct Unit {
     pub has_podman_error: bool,
 }
 
+impl Unit {
+    /// Returns the state to assume while systemd does not answer.
+    pub(super) fn unknown() -> Self {
+        Self {
+            condition: Condition::Up,
+            restarts: 0,
+            invocation: String::new(),
+            settings: Settings::default(),
+            lasting_pid: None,
+            has_podman_error: false,
+        }
+    }
+}
+
 struct Properties<'a>(BTreeMap<&'a str, &'a str>);
 
 /// Returns the states of these units, by name.

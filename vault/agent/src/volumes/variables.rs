@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::io;
 use std::sync::Arc;
 
-use coffer_audit::secret_access::{OpenDetails, program_of, sanitize_program_path};
+use coffer_audit::secret_access::{OpenDetails, sanitize_program_path};
 use coffer_core::environment::{INDEX_FILE, SOCKET, parse_value};
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::restarts::docker::DRIVER;
@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 use super::containers::parse_container_id;
 use super::fields::variable_of;
 use super::ledger::Record;
-use super::plugin::{ListenerGuard, accept, listen};
+use super::plugin::{ListenerGuard, listen};
 use super::{Source, VolumeError, Volumes};
 use crate::certificates::{public_file, version_of};
 use crate::opens::Opened;
@@ -190,7 +190,6 @@ impl Source {
 
 pub(super) fn serve(volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
     let path = volumes.mount_dir.with_file_name(SOCKET);
-    let socket = listen(&path)?;
     let handler = move |stream| {
         let volumes = Arc::clone(&volumes);
         async move {
@@ -199,32 +198,35 @@ pub(super) fn serve(volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
             }
         }
     };
-    let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, handler)).abort_handle();
-    Ok(ListenerGuard { accepting, path })
+    listen(path, CONNECTIONS_MAX, handler)
 }
 
+/// Answers one request from the container runtime. The module's comment describes the protocol.
 async fn respond(mut stream: UnixStream, volumes: &Volumes) -> io::Result<()> {
     let peer = stream.peer_cred()?;
     if peer.uid() != 0 {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
+
     let mut line = String::new();
     let mut reader = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX));
     timeout(ENGINE_RESPONSE_TIMEOUT, reader.read_line(&mut line)).await??;
 
     let mut words = line.trim_end().split(' ');
     let id = words.next().filter(|id| parse_container_id(id) == Some(id));
-    let (id, volume) = id.zip(words.next()).ok_or(io::ErrorKind::InvalidData)?;
+    let id = id.ok_or(io::ErrorKind::InvalidData)?;
+    let volume = words.next().ok_or(io::ErrorKind::InvalidData)?;
 
     let json = match volumes.launch_container(id, volume, words) {
         Ok(launch) => {
-            volumes
-                .audit_launch(id, volume, peer.pid().unwrap_or(0).cast_unsigned(), launch.opens)
-                .await;
+            let pid = peer.pid().unwrap_or(0).cast_unsigned();
+            volumes.audit_launch(id, volume, pid, launch.opens).await;
             launch.json
         }
         Err(error) => encode(&Err(error.to_string())),
     };
+
+    // Save what the container holds before it gets the values, in case this daemon is killed.
     volumes.save_ledger();
     volumes.changed.notify_one();
     timeout(ENGINE_RESPONSE_TIMEOUT, stream.write_all(&json)).await?
@@ -239,9 +241,9 @@ impl Volumes {
         references: impl Iterator<Item = &'a str>,
     ) -> Result<Launch, VolumeError> {
         let inner = &mut *self.inner.lock();
-        let source = inner.files.sources.get(volume);
-        let source = source.ok_or_else(|| VolumeError::NotYet(volume.to_owned()))?;
+        let source = inner.source(volume).ok_or_else(|| VolumeError::NotYet(volume.to_owned()))?;
 
+        // A volume with a tag gives a container only the values that its placeholders name.
         let references = source.own_references(references);
         let (launch, held) = if source.tag.is_some() {
             let files = source.resolve(&references).map_err(|path| VolumeError::NoValue {
@@ -254,6 +256,7 @@ impl Volumes {
             (source.launch(), source.held())
         };
 
+        // If the volume has no variables, forget any that an earlier run started with.
         let key = (id.to_owned(), volume.to_owned());
         if source.tag.is_some() || source.index().is_some() {
             let record =
@@ -272,19 +275,7 @@ impl Volumes {
         let users =
             timeout(ENGINE_RESPONSE_TIMEOUT, self.docker.list_holders(DRIVER, &names)).await;
         let user = users.into_iter().flatten().flatten().find(|user| user.id == id);
-        let reader = format!(
-            "container {}",
-            user.map_or_else(|| id.to_owned(), |user| sanitize_program_path(&user.name))
-        );
-        let program = program_of(pid);
-        for details in opens {
-            self.opens.record(OpenDetails {
-                pid,
-                uid: 0,
-                program: program.clone(),
-                reader: reader.clone(),
-                ..details
-            });
-        }
+        let name = user.map_or_else(|| id.to_owned(), |user| sanitize_program_path(&user.name));
+        self.audit_root_opens(opens, pid, &format!("container {name}"));
     }
 }

@@ -41,12 +41,14 @@ struct Watcher {
 }
 
 /// Monitors the volumes' containers and units for as long as this node is in a cluster.
+/// `tasks_unaudited` is set if this node cannot record which files its tasks open.
 pub(crate) async fn watch(
     volumes: Option<Arc<Volumes>>,
     mut roles: RoleReceiver,
     tasks_unaudited: bool,
 ) {
     let Some(volumes) = volumes else {
+        // A node without volumes still has to say once whether its tasks are audited.
         let report =
             HolderReport::Volumes(VolumeReport { tasks_unaudited, ..VolumeReport::default() });
         while report_holders(&mut roles, report.clone()).await.is_none() {
@@ -72,6 +74,7 @@ pub(crate) async fn watch(
     let mut pause = PAUSE_FIRST;
     loop {
         let max_pause = watcher.run_round().await;
+
         tokio::select! {
             () = sleep(pause.min(max_pause)) => pause = PAUSE_MAX.min(pause * 2),
             () = watcher.volumes.changed.notified() => {
@@ -81,6 +84,7 @@ pub(crate) async fn watch(
             Some(Ok((action, result))) = watcher.actions.join_next() => watcher.finish(&action, result),
         }
 
+        // Let the next round see every action that has finished, not only the first.
         while let Some(Ok((action, result))) = watcher.actions.try_join_next() {
             watcher.finish(&action, result);
         }
@@ -122,10 +126,8 @@ impl Watcher {
         for action in actions {
             match &saved {
                 Err(error) if action.verb == Verb::Restart => {
-                    self.finish(
-                        &action,
-                        Err(format!("cannot write to the state directory: {error}")),
-                    );
+                    let reason = format!("cannot write to the state directory: {error}");
+                    self.finish(&action, Err(reason));
                 }
                 Ok(()) | Err(_) => self.act(action).await,
             }
@@ -136,14 +138,14 @@ impl Watcher {
         let may_change_unnoticed = has_retained
             || !report.blind_spot.is_empty()
             || !self.volumes.inner.lock().ledger.loads.is_empty();
-        let idle_pause = match self.send(report).await {
-            None => PAUSE_FIRST,
-            Some(()) if may_change_unnoticed => PAUSE_MAX_UNNOTIFIED,
-            Some(()) => PAUSE_MAX,
-        };
-        self.restarts.pause().unwrap_or(idle_pause).min(idle_pause)
+        let is_reported = self.send(report).await;
+
+        let idle_pause = if may_change_unnoticed { PAUSE_MAX_UNNOTIFIED } else { PAUSE_MAX };
+        let max_pause = if is_reported { idle_pause } else { PAUSE_FIRST };
+        self.restarts.pause().map_or(max_pause, |pause| pause.min(max_pause))
     }
 
+    /// Signals a holder, or begins to start or restart it in the background.
     async fn act(&mut self, action: Action) {
         let Action { verb, key, id, unit } = action.clone();
         tracing::info!(holder = key, ?verb, "acting on a holder");
@@ -165,10 +167,12 @@ impl Watcher {
         let engine = self.surveyor.engine_of(&id);
         let volumes = Arc::clone(&self.volumes);
         self.actions.spawn(async move {
+            // A container's mounts identify its opens only while it runs, so record those first.
             if engine.is_some() {
                 observer::flush(Arc::clone(&volumes)).await;
             }
 
+            // A container that a unit owns is restarted through that unit.
             let result = match (unit, engine) {
                 (Some(unit), _) => units::run(verb, unit).await,
                 (None, Some(engine)) => {
@@ -188,6 +192,7 @@ impl Watcher {
         self.restarts.finish(self.started_at.elapsed(), action, result);
     }
 
+    /// Builds this node's report from the latest survey.
     fn report(&self) -> VolumeReport {
         let inner = self.volumes.inner.lock();
 
@@ -200,53 +205,52 @@ impl Watcher {
         }
 
         let Surveyor { engine_error, systemd_error, .. } = &self.surveyor;
+        let blind_spot = engine_error.as_ref().or(systemd_error.as_ref());
+        let volumes_unaudited =
+            inner.files.volumes.values().any(|volume| volume.is_observed == Some(false));
+
         let report = VolumeReport {
             serves_docker: self.volumes.serves_docker(),
             needs_driver: self.volumes.needs_driver(),
             newer_files: inner.newer_files(),
             tasks_unaudited: self.tasks_unaudited,
-            volumes_unaudited: inner
-                .files
-                .volumes
-                .values()
-                .any(|volume| volume.is_observed == Some(false)),
-            blind_spot: engine_error
-                .as_ref()
-                .or(systemd_error.as_ref())
-                .cloned()
-                .unwrap_or_default(),
+            volumes_unaudited,
+            blind_spot: blind_spot.cloned().unwrap_or_default(),
             volumes,
         };
         report.bounded()
     }
 
-    /// Sends the report if it is due. Returns `None` if it must be sent again.
-    async fn send(&mut self, report: VolumeReport) -> Option<()> {
+    /// Sends the report if it is due. Returns whether the managers now have it.
+    async fn send(&mut self, report: VolumeReport) -> bool {
         // Resend periodically, because the managers discard entries that they cannot yet match to
         // this node's tasks.
         let is_up_to_date = self.sent.as_ref().is_some_and(|(sent, sent_at)| {
             *sent == report && (report.volumes.is_empty() || sent_at.elapsed() < PAUSE_MAX)
         });
         if is_up_to_date && !self.restarts.awaits_receipt() {
-            return Some(());
+            return true;
         }
 
+        // Until the call has succeeded, the managers may have either report. Only the volumes that
+        // are in both are certain to be listed.
         self.sent = None;
         self.volumes.inner.lock().reported.retain(|name| report.volume(name).is_some());
-        let receipt =
-            report_holders(&mut self.roles, HolderReport::Volumes(report.clone())).await?;
+        let request = HolderReport::Volumes(report.clone());
+        let Some(receipt) = report_holders(&mut self.roles, request).await else { return false };
 
-        self.volumes.inner.lock().reported =
-            report.volumes.iter().map(|usage| usage.volume.clone()).collect();
-        self.volumes.inner.lock().is_driver_reported |=
-            report.serves_docker && !receipt.is_deferred;
+        let reported = report.volumes.iter().map(|usage| usage.volume.clone()).collect();
+        self.volumes.inner.lock().reported = reported;
+        if report.serves_docker && !receipt.is_deferred {
+            self.volumes.inner.lock().is_driver_reported = true;
+        }
         self.volumes.published.notify_waiters();
         if receipt.is_deferred {
-            return None;
+            return false;
         }
 
         self.sent = Some((report, Instant::now()));
         self.restarts.accept(receipt);
-        Some(())
+        true
     }
 }

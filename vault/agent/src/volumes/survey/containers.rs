@@ -49,50 +49,22 @@ impl Surveyor {
         let reads = volumes.reads.lock().waiting();
         self.note_reloads(&volumes.inner.lock(), &reads);
 
+        // Note these before asking the engine, because its answer cannot cover any later ones.
         let mounts = volumes.mounts.load(Relaxed);
         let launched: Vec<_> = volumes.inner.lock().ledger.launches.keys().cloned().collect();
-        let active = restarts.holders().filter(|(_, is_active)| *is_active);
-        let active: BTreeSet<_> = active.map(|(seen, _)| &seen.key).collect();
 
-        // After a mount, a program may be running although its container is still listed as created
-        // or exited. An inspection waits until its start is complete.
-        let may_have_started = mounts != self.mounts || self.engine_error.is_some();
+        let active_holders = restarts.holders().filter(|(_, is_active)| *is_active);
+        let active: BTreeSet<_> = active_holders.map(|(seen, _)| &seen.key).collect();
         let mut listed = volumes.containers().await?;
-        let mut inspected = BTreeMap::new();
-        for container in &mut listed {
-            let previous = self.inspected.get(&container.id);
-            if !may_have_started
-                && !has_process(container)
-                && !active.contains(&key_of(container))
-                && previous.is_some_and(|details| details.state.status == container.state)
-            {
-                continue;
-            }
+        let inspected = self.inspect_changed(volumes, &mut listed, mounts, &active).await?;
 
-            match volumes.engine(container.engine).inspect(&container.id).await {
-                Ok(details) => {
-                    container.state.clone_from(&details.state.status);
-                    inspected.insert(container.id.clone(), details);
-                }
-                Err(error) if error.is_not_found() => "removing".clone_into(&mut container.state),
-                Err(_) if ["removing", "dead"].contains(&container.state.as_str()) => {}
-                Err(error) => return Err(query_error(container.engine, &error)),
-            }
-        }
-
-        // This comes last, because a request to stop precedes the exit that it explains.
+        // Ask after the inspections, because a request to stop precedes the exit that it explains.
         if !active.is_empty() || listed.iter().any(has_opted_in) {
-            let readable = listed.iter().filter(|container| {
-                container.engine == EngineKind::Docker && !container.has_oversized_labels()
-            });
-            let ids: Vec<_> = readable.map(|container| container.id.as_str()).collect();
-            let requests =
-                timeout(EVENTS_TIMEOUT, volumes.docker.stop_requests(&ids, clock::now())).await;
-            self.stop_requests.extend(requests.into_iter().flatten().flatten());
+            self.fetch_stop_requests(volumes, &listed).await;
         }
-
         let units = owned::find_owners(&mut listed, &inspected, restarts).await?;
 
+        // Every query that can fail has succeeded, so the results can replace the previous ones.
         self.mounts = mounts;
         self.inspected.extend(inspected);
         self.remember(listed, survey);
@@ -109,6 +81,55 @@ impl Surveyor {
         self.apply_units(&units, restarts, &inner, &mut survey.holders);
         self.reloaded.clear();
         Ok(())
+    }
+
+    /// Inspects the containers that may have changed since the last survey, and corrects their
+    /// listed states. `mounts` is the current number of mounts.
+    async fn inspect_changed(
+        &self,
+        volumes: &Volumes,
+        listed: &mut [ContainerHolder],
+        mounts: u64,
+        active: &BTreeSet<&String>,
+    ) -> Result<BTreeMap<String, InspectedContainer>, String> {
+        // After a mount, a program may be running although its container is still listed as created
+        // or exited. An inspection waits until its start is complete.
+        let may_have_started = mounts != self.mounts || self.engine_error.is_some();
+
+        let mut inspected = BTreeMap::new();
+        for container in listed {
+            let previous = self.inspected.get(&container.id);
+            let is_idle = !has_process(container) && !active.contains(&key_of(container));
+            let has_same_state = previous.is_some_and(|old| old.state.status == container.state);
+            if is_idle && has_same_state && !may_have_started {
+                continue;
+            }
+
+            match volumes.engine(container.engine).inspect(&container.id).await {
+                Ok(details) => {
+                    container.state.clone_from(&details.state.status);
+                    inspected.insert(container.id.clone(), details);
+                }
+                // A container that is gone, or on its way out, must not fail the whole survey.
+                Err(error) if error.is_not_found() => "removing".clone_into(&mut container.state),
+                Err(_) if ["removing", "dead"].contains(&container.state.as_str()) => {}
+                Err(error) => return Err(query_error(container.engine, &error)),
+            }
+        }
+        Ok(inspected)
+    }
+
+    /// Learns from Docker's events which containers were told to stop, if Docker answers in time.
+    async fn fetch_stop_requests(&mut self, volumes: &Volumes, listed: &[ContainerHolder]) {
+        let readable = listed.iter().filter(|container| {
+            container.engine == EngineKind::Docker && !container.has_oversized_labels()
+        });
+        let ids: Vec<_> = readable.map(|container| container.id.as_str()).collect();
+
+        let query = volumes.docker.stop_requests(&ids, clock::now());
+        if let Ok(Ok(requests)) = timeout(EVENTS_TIMEOUT, query).await {
+            self.stop_requests.extend(requests);
+        }
     }
 
     /// Replaces the list of containers, and forgets those that are gone.
@@ -170,6 +191,7 @@ impl Surveyor {
         }
     }
 
+    /// Rebuilds the records of the running containers, and adds each read to its container's.
     fn update_ledger(&self, volumes: &Volumes, reads: &[Read]) {
         let by_init: BTreeMap<_, _> = self.inits.iter().map(|(id, pid)| (*pid, id)).collect();
         let mut by_mount = BTreeMap::new();
@@ -179,17 +201,41 @@ impl Surveyor {
             }
         }
 
-        let Inner { ledger, opens, .. } = &mut *volumes.inner.lock();
+        let inner = &mut *volumes.inner.lock();
+        self.rebuild_records(inner);
+
+        for read in reads {
+            let id = match &read.reader {
+                Reader::Lineage(pids) => pids.iter().find_map(|pid| by_init.get(pid)),
+                Reader::Mount(mount) => by_mount.get(mount),
+            };
+            let Some(&id) = id else { continue };
+            let key = (id.clone(), read.volume.clone());
+            let Some(record) = inner.ledger.containers.get_mut(&key) else { continue };
+
+            // A mount identifies the container, but not whether the reader was its health check.
+            match read.reader {
+                Reader::Lineage(_) => record.opened.record(&read.file),
+                Reader::Mount(_) => record.opened.record_unidentified(&read.file),
+            }
+        }
+    }
+
+    /// Replaces the ledger's containers with one record for each volume of each running container.
+    fn rebuild_records(&self, Inner { ledger, opens, .. }: &mut Inner) {
         let gaps = std::mem::take(&mut opens.gaps);
         let containers = self.containers.values().filter(|container| has_process(container));
         let mounts = containers
             .flat_map(|container| container.volumes.iter().map(move |volume| (container, volume)));
+
         let mut records = BTreeMap::new();
         for (container, volume) in mounts {
             let key = (container.id.clone(), volume.clone());
             let mut record = self.build_record(container, &key, ledger);
-            let started_secs =
-                self.inspected.get(&container.id).map_or(0, |details| details.started_at().secs());
+
+            // A container that ran during a gap in observation may have opened any file.
+            let details = self.inspected.get(&container.id);
+            let started_secs = details.map_or(0, |details| details.started_at().secs());
             if let Some((gap_end_secs, files)) = gaps.get(volume)
                 && started_secs <= *gap_end_secs
                 && !ledger.launches.contains_key(&key)
@@ -199,20 +245,6 @@ impl Surveyor {
             records.insert(key, record);
         }
         ledger.containers = records;
-
-        for read in reads {
-            let id = match &read.reader {
-                Reader::Lineage(pids) => pids.iter().find_map(|pid| by_init.get(pid)),
-                Reader::Mount(mount) => by_mount.get(mount),
-            };
-            let Some(&id) = id else { continue };
-            let key = (id.clone(), read.volume.clone());
-            let Some(record) = ledger.containers.get_mut(&key) else { continue };
-            match read.reader {
-                Reader::Lineage(_) => record.opened.record(&read.file),
-                Reader::Mount(_) => record.opened.record_unidentified(&read.file),
-            }
-        }
     }
 
     /// Builds a container's ledger entry, which starts afresh with each run.
@@ -256,7 +288,8 @@ impl Surveyor {
                 continue;
             }
 
-            // It still holds its versions while Docker Swarm replaces it.
+            // A container that Docker Swarm is replacing still holds its versions. Report it under
+            // a key of its own, but never restart it.
             if is_superseded {
                 seen.key = format!("{} {}", seen.kind, seen.name);
                 seen.settings.on_rotation = OnRotation::Nothing;
@@ -266,6 +299,7 @@ impl Surveyor {
         observations
     }
 
+    /// Describes one container and its use of each of its volumes.
     fn observation(
         &self,
         container: &ContainerHolder,
@@ -279,9 +313,8 @@ impl Surveyor {
         let facts = details.facts(killed_at, container.belongs_to_swarm());
 
         let network_owner = details.network_owner().and_then(|owner| {
-            self.containers
-                .values()
-                .find(|other| other.name == owner || other.id.starts_with(owner))
+            let mut others = self.containers.values();
+            others.find(|other| other.name == owner || other.id.starts_with(owner))
         });
         let settings = Settings {
             image: details.image.clone(),
@@ -296,7 +329,7 @@ impl Surveyor {
         let mounts = container
             .volumes
             .iter()
-            .map(|volume| (volume.clone(), self.mount(container, details, volume, inner)));
+            .map(|volume| (volume.clone(), self.describe_mount(container, details, volume, inner)));
         Observation {
             key: key_of(container),
             kind: HolderKind::Container,
@@ -310,13 +343,15 @@ impl Surveyor {
             credentials: Vec::new(),
             probe: details.last_probe().filter(|_| container.state == "running"),
             has_reloaded: self.reloaded.contains(&container.id),
-            // Podman does not say who stopped a container, and its own unit does at a shutdown.
+            // Podman does not record who stopped a container, so it may have been Podman's own unit
+            // at a shutdown.
             is_run_inherited: container.engine == EngineKind::Podman
                 || request.is_some_and(|request| request.is_of_inherited_run),
         }
     }
 
-    fn mount(
+    /// Describes which of a volume's versions a container has, and which a restart would give it.
+    fn describe_mount(
         &self,
         container: &ContainerHolder,
         details: &InspectedContainer,
@@ -325,10 +360,9 @@ impl Surveyor {
     ) -> Mount {
         let key = (container.id.clone(), volume.to_owned());
         let launch = inner.ledger.launches.get(&key);
-        let source = inner.source(volume);
-        let index = source.and_then(Source::index_version);
-
         let record = inner.ledger.containers.get(&key);
+        let source = inner.source(volume);
+
         let held = match record {
             Some(record) => record.held.clone(),
             None => versions_of_container(&inner.ledger, volume, container, details),
@@ -337,54 +371,53 @@ impl Surveyor {
             return source.placeholder_mount(details, launch, held);
         }
 
-        // The runtime refuses to start a container whose volume no longer has variables.
-        let has_lost_variables =
-            launch.is_some_and(|launch| index.is_none() || !launch.references.is_empty());
-        let can_start = inner.has(volume) && !(has_lost_variables && container.is_alive());
-        let next = can_start.then(|| inner.visible_versions(volume));
+        // The runtime refuses to start a container whose volume no longer has its variables.
+        let index = source.and_then(Source::index_version);
+        let has_lost_variables = container.is_alive()
+            && launch.is_some_and(|launch| index.is_none() || !launch.references.is_empty());
+        let can_start = inner.has(volume) && !has_lost_variables;
+        let next = if can_start { Some(inner.visible_versions(volume)) } else { None };
+
+        // Only a running container has a record, and the rest describes its run.
         let team = source.map_or_default(|source| source.team.clone());
+        let mut mount = Mount { held, next, team, ..Mount::default() };
+        let Some(record) = record else { return mount };
 
-        let Some(record) = record else { return Mount { held, next, team, ..Mount::default() } };
+        mount.opened = opened_versions(record, launch, source);
+        mount.is_unobserved =
+            record.opened.has_assumptions() || !self.observes_opens(container, volume, inner);
 
-        let has_assumptions = record.opened.has_assumptions();
-        let files = source.filter(|_| has_assumptions).map(|source| source.file_set().track_all());
-        let openable = files.into_iter().flatten().flat_map(|file| file.versions);
-        let mut opened = BTreeSet::from_iter(record.opened.versions(&openable.collect()));
-        opened
-            .extend(launch.into_iter().flat_map(|launch| launch.opened.versions(&BTreeSet::new())));
+        let gets_variables = launch.is_some() || self.has_coffer_init(container, details);
+        if !gets_variables {
+            mount.lacks_variables =
+                index.is_some() && !containers::declines_variables(&container.labels);
+            return mount;
+        }
 
-        let is_observed = self.inits.contains_key(&container.id)
-            && inner
-                .files
-                .volumes
-                .get(volume)
-                .is_some_and(|volume| volume.is_observed == Some(true));
-        let has_init = match (container.engine, self.inits.get(&container.id)) {
-            (EngineKind::Docker, _) => details.has_own_init(),
-            (EngineKind::Podman, init) => init.is_none_or(|pid| containers::has_podman_init(*pid)),
-        };
-        let has_variables = launch.is_some() || has_init;
-        let at_start = launch.map_or(&record.held, |launch| &launch.held);
+        let at_start = &launch.unwrap_or(record).held;
+        mount.has_old_variables =
+            index.is_some_and(|index| !at_start.is_empty() && !at_start.contains(&index));
+        if let Some((source, from_image)) = source.zip(self.image_variables.get(&details.image)) {
+            (mount.overridden, mount.copied) = source.compare_with(details, from_image);
+        }
+        mount
+    }
 
-        let from_image = self.image_variables.get(&details.image).filter(|_| has_variables);
-        let comparison =
-            source.zip(from_image).map(|(source, image)| source.compare_with(details, image));
-        let (overridden, copied) = comparison.unwrap_or_default();
+    /// Returns whether this daemon sees a container's opens of a volume's files.
+    fn observes_opens(&self, container: &ContainerHolder, volume: &str, inner: &Inner) -> bool {
+        let volume = inner.files.volumes.get(volume);
+        let is_watched = volume.is_some_and(|volume| volume.is_observed == Some(true));
+        is_watched && self.inits.contains_key(&container.id)
+    }
 
-        Mount {
-            held,
-            overridden,
-            copied,
-            next,
-            team,
-            opened: Vec::from_iter(opened),
-            is_unobserved: has_assumptions || !is_observed,
-            lacks_variables: !has_variables
-                && index.is_some()
-                && !containers::declines_variables(&container.labels),
-            has_old_variables: has_variables
-                && index.is_some_and(|index| !at_start.is_empty() && !at_start.contains(&index)),
-            ..Mount::default()
+    /// Returns whether a container starts through `coffer-init`. For Podman, that is assumed unless
+    /// this daemon can see the container's init process.
+    fn has_coffer_init(&self, container: &ContainerHolder, details: &InspectedContainer) -> bool {
+        match container.engine {
+            EngineKind::Docker => details.has_own_init(),
+            EngineKind::Podman => {
+                self.inits.get(&container.id).is_none_or(|pid| containers::has_podman_init(*pid))
+            }
         }
     }
 
@@ -450,6 +483,28 @@ impl Surveyor {
     }
 }
 
+/// Returns the versions that a container has opened, or has received as variables.
+fn opened_versions(
+    record: &Record,
+    launch: Option<&Record>,
+    source: Option<&Source>,
+) -> Vec<HeldVersion> {
+    // The current versions matter only for assumed opens, and are expensive to find.
+    let mut current = BTreeSet::new();
+    if let Some(source) = source
+        && record.opened.has_assumptions()
+    {
+        current.extend(source.file_set().track_all().into_iter().flat_map(|file| file.versions));
+    }
+
+    let mut opened = BTreeSet::from_iter(record.opened.versions(&current));
+    if let Some(launch) = launch {
+        opened.extend(launch.opened.versions(&BTreeSet::new()));
+    }
+    Vec::from_iter(opened)
+}
+
+/// Returns the versions that a container's latest run began with.
 fn versions_of_container(
     ledger: &Ledger,
     volume: &str,

@@ -19,6 +19,12 @@ use crate::volumes::units::{self, Unit, unit_of};
 
 const SHELLS: [&str; 3] = ["sh", "dash", "bash"];
 
+/// The `conmon` process that monitors a container, and the unit in whose control group it runs.
+struct Monitor {
+    pid: i32,
+    unit: String,
+}
+
 /// Returns the last observations of the containers that units own. They outlast a reboot.
 fn remembered(restarts: &Restarts) -> impl Iterator<Item = &Observation> {
     let holders = restarts.holders().map(|(seen, _)| seen);
@@ -34,39 +40,34 @@ pub(super) async fn find_owners(
     inspected: &BTreeMap<String, InspectedContainer>,
     restarts: &Restarts,
 ) -> Result<BTreeMap<String, Unit>, String> {
-    let mut previous = BTreeMap::new();
-    let mut names = BTreeSet::new();
+    let mut previous_owners = BTreeMap::new();
+    let mut unit_names = BTreeSet::new();
     for name in remembered(restarts).map(|seen| ContainerName::parse(&seen.name)) {
-        previous.insert(name.name, name.unit());
-        names.extend(name.unit().map(str::to_owned));
+        previous_owners.insert(name.name, name.unit());
+        unit_names.extend(name.unit().map(str::to_owned));
     }
 
-    let mut groups = BTreeMap::new();
+    let mut monitors = BTreeMap::new();
     for (id, details) in inspected {
-        let Some(monitor) = details.state.conmon_pid.map(u32::cast_signed) else { continue };
-        groups.extend(unit_of(monitor).map(|unit| (id, (unit, monitor))));
+        let Some(pid) = details.state.conmon_pid.map(u32::cast_signed) else { continue };
+        let Some(unit) = unit_of(pid) else { continue };
+        unit_names.insert(unit.clone());
+        monitors.insert(id, Monitor { pid, unit });
     }
 
-    names.extend(groups.values().map(|(unit, _)| unit.clone()));
-    if names.is_empty() {
+    if unit_names.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let units = units::show(Vec::from_iter(names)).await?;
+    let units = units::show(Vec::from_iter(unit_names)).await?;
 
-    for container in
-        containers.iter_mut().filter(|container| container.engine == EngineKind::Podman)
-    {
+    for container in containers.iter_mut().filter(|listed| listed.engine == EngineKind::Podman) {
         let name = ContainerName::parse(&container.name).name;
-        let previous = previous.get(name).copied().flatten();
-
-        let owner = match groups.get(&container.id) {
-            Some((group, monitor)) => units.get(group).and_then(|unit| {
-                // A unit that is stopping may have lost its main process already.
-                let was_owner = previous == Some(group) && unit.condition != Condition::Up;
-                let is_owner = unit.lasting_pid.is_some_and(|main| runs_container(main, *monitor));
-                (is_owner || was_owner).then_some(group.as_str())
-            }),
-            None => previous.filter(|_| !container.is_alive()),
+        let previous_owner = previous_owners.get(name).copied().flatten();
+        let owner = match monitors.get(&container.id) {
+            Some(monitor) => monitor.owner(&units, previous_owner),
+            None if container.is_alive() => None,
+            // A stopped container has no monitor, and keeps the owner that it had.
+            None => previous_owner,
         };
 
         if let Some(unit) = owner {
@@ -74,6 +75,19 @@ pub(super) async fn find_owners(
         }
     }
     Ok(units)
+}
+
+impl Monitor {
+    /// Returns this monitor's unit, if that owns the container.
+    fn owner(&self, units: &BTreeMap<String, Unit>, previous_owner: Option<&str>) -> Option<&str> {
+        let name = self.unit.as_str();
+        let unit = units.get(name)?;
+
+        // A unit that is stopping may have lost its main process already.
+        let was_owner = previous_owner == Some(name) && unit.condition != Condition::Up;
+        let is_owner = unit.lasting_pid.is_some_and(|main| runs_container(main, self.pid));
+        (is_owner || was_owner).then_some(name)
+    }
 }
 
 /// Returns whether a unit's main process ends with the container that has this monitor.
@@ -114,6 +128,7 @@ impl Surveyor {
         inner: &Inner,
         holders: &mut Vec<Observation>,
     ) {
+        // A unit's stopped container is treated like a removed one, and is added back below.
         holders.retain(|seen| {
             let container = self.containers.get(&seen.id);
             seen.unit().is_none() || container.is_some_and(ContainerHolder::is_alive)
@@ -133,7 +148,8 @@ impl Surveyor {
             let unit = previous.unit().and_then(|name| units.get(name));
             let Some(unit) = unit.filter(|unit| unit.condition != Condition::Up) else { continue };
 
-            // Only the journal has Podman's error. Since a boot, the likely one is a missing volume.
+            // Only the journal has the text of Podman's error. If this daemon has never seen the
+            // container run, as after a boot, the likely cause is a missing volume.
             let mut seen = without_container(previous, unit, inner);
             let has_failed = unit.condition == Condition::Crashed && unit.has_podman_error;
             if has_failed && !self.seen_running.contains(&seen.key) {

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::environment::CREDENTIAL;
-use coffer_core::restarts::{
-    Condition, Mount, Observation, Restarts, Settings, Survey, holder_key,
-};
+use coffer_core::restarts::{Condition, Mount, Observation, Restarts, Survey, holder_key};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
 
 use crate::volumes::credentials::volume_of;
+use crate::volumes::ledger::Record;
 use crate::volumes::units::{self, Unit};
 use crate::volumes::{Inner, Volumes};
 
@@ -20,9 +19,9 @@ pub(super) async fn survey(
     survey: &mut Survey,
 ) -> Result<(), String> {
     // Only `restarts` remembers a unit across a reboot.
-    let tracked = restarts.holders().filter(|(seen, _)| seen.kind == HolderKind::Unit);
+    let holders = restarts.holders().filter(|(seen, _)| seen.kind == HolderKind::Unit);
     let tracked: BTreeMap<_, _> =
-        tracked.map(|(seen, _)| (&seen.name, &seen.credentials)).collect();
+        holders.map(|(seen, _)| (&seen.name, &seen.credentials)).collect();
 
     let mut names: BTreeSet<_> = tracked.keys().copied().cloned().collect();
     names.extend(volumes.inner.lock().ledger.loads.keys().map(|(unit, _)| unit.clone()));
@@ -34,22 +33,14 @@ pub(super) async fn survey(
     let result = units::show(Vec::from_iter(names.clone())).await;
 
     let inner = &mut *volumes.inner.lock();
-    let units = result.inspect_err(|_| {
-        // What they have loaded is known even so.
-        let unknown = Unit {
-            condition: Condition::Up,
-            restarts: 0,
-            invocation: String::new(),
-            settings: Settings::default(),
-            lasting_pid: None,
-            has_podman_error: false,
-        };
-        survey
-            .holders
-            .extend(names.iter().filter_map(|name| observation(inner, name, unknown.clone(), &[])));
-    })?;
+    if result.is_err() {
+        // Even without systemd's answer, the ledger says what the units have loaded.
+        let holders =
+            names.iter().filter_map(|name| observation(inner, name, Unit::unknown(), &[]));
+        survey.holders.extend(holders);
+    }
 
-    for (name, unit) in units {
+    for (name, unit) in result? {
         // The response from systemd may predate a load that happened in the meantime.
         let is_current = inner.ledger.loads_counted.get(&name) == loads_before.get(&name);
         let has_process = unit.condition.is_alive() && unit.condition != Condition::Cycling;
@@ -57,9 +48,10 @@ pub(super) async fn survey(
             forget_earlier_runs(inner, &name, &unit);
         }
 
-        let credentials = tracked.get(&name).map_or(&[][..], |credentials| credentials);
-        survey.holders.extend(observation(inner, &name, unit, credentials));
+        let remembered = tracked.get(&name).map_or_default(|credentials| credentials.as_slice());
+        survey.holders.extend(observation(inner, &name, unit, remembered));
 
+        // A stopped unit's loads have now been described for the last time.
         if is_current && !has_process {
             inner.ledger.loads.retain(|(loader, _), _| *loader != name);
             inner.ledger.starts.remove(&name);
@@ -96,41 +88,26 @@ fn observation(
     remembered: &[String],
 ) -> Option<Observation> {
     let volume = volume_of(name).ok()?.to_string();
-    let loads = inner.ledger.loads.iter().filter(|((loader, _), _)| loader == name);
+    let all_loads = inner.ledger.loads.iter();
+    let loads: BTreeMap<_, _> = all_loads
+        .filter(|((loader, _), _)| loader == name)
+        .map(|((_, credential), load)| (credential.as_str(), load))
+        .collect();
 
-    let mut run = unit.invocation;
-    let mut credentials = Vec::new();
-    let mut held = BTreeSet::new();
-    let mut opened = BTreeSet::new();
-    let mut has_old_variables = false;
-    for ((_, credential), load) in loads {
-        if run.is_empty() {
-            run.clone_from(&load.note);
-        }
-        credentials.push(credential.clone());
-        held.extend(&load.held);
-        opened.extend(load.held.iter().copied().chain(load.opened.versions(&BTreeSet::new())));
-        has_old_variables |= credential == CREDENTIAL
-            && next_versions(inner, &volume, credential).is_some_and(|next| next != load.held);
-    }
+    // Once systemd has unloaded a unit, only its loads identify its run.
+    let mut runs = [&unit.invocation].into_iter().chain(loads.values().map(|load| &load.note));
+    let run = runs.find(|run| !run.is_empty()).cloned().unwrap_or_default();
+
+    let credentials = if loads.is_empty() {
+        remembered.to_vec()
+    } else {
+        loads.keys().copied().map(str::to_owned).collect()
+    };
 
     // A running unit that has loaded nothing is about to, or no longer uses Coffer.
-    let next = if credentials.is_empty() && unit.condition.is_alive() {
-        &[][..]
-    } else if credentials.is_empty() {
-        remembered
-    } else {
-        &credentials
-    };
-    let next: Option<Vec<_>> =
-        next.iter().map(|credential| next_versions(inner, &volume, credential)).collect();
-    let mount = Mount {
-        held: Vec::from_iter(held),
-        next: next.map(|lists| Vec::from_iter(BTreeSet::from_iter(lists.concat()))),
-        opened: Vec::from_iter(opened),
-        has_old_variables,
-        ..Mount::default()
-    };
+    let expected: &[String] =
+        if loads.is_empty() && unit.condition.is_alive() { &[] } else { &credentials };
+    let mount = describe_mount(inner, &volume, &loads, expected);
 
     Some(Observation {
         key: holder_key(HolderKind::Unit, name),
@@ -142,11 +119,39 @@ fn observation(
         restarts: unit.restarts,
         settings: unit.settings,
         mounts: [(volume, mount)].into(),
-        credentials: if credentials.is_empty() { remembered.to_vec() } else { credentials },
+        credentials,
         probe: None,
         has_reloaded: false,
         is_run_inherited: false,
     })
+}
+
+/// Describes which versions a unit has from its `loads`, and which it would get by loading the
+/// `expected` credentials now.
+fn describe_mount(
+    inner: &Inner,
+    volume: &str,
+    loads: &BTreeMap<&str, &Record>,
+    expected: &[String],
+) -> Mount {
+    let held: BTreeSet<_> = loads.values().flat_map(|load| &load.held).copied().collect();
+    let mut opened = held.clone();
+    opened.extend(loads.values().flat_map(|load| load.opened.versions(&BTreeSet::new())));
+
+    // The unit cannot start if any of its credentials is missing.
+    let next: Option<Vec<_>> =
+        expected.iter().map(|credential| next_versions(inner, volume, credential)).collect();
+    let has_old_variables = loads.get(CREDENTIAL).is_some_and(|load| {
+        next_versions(inner, volume, CREDENTIAL).is_some_and(|next| next != load.held)
+    });
+
+    Mount {
+        held: Vec::from_iter(held),
+        next: next.map(|lists| Vec::from_iter(BTreeSet::from_iter(lists.concat()))),
+        opened: Vec::from_iter(opened),
+        has_old_variables,
+        ..Mount::default()
+    }
 }
 
 /// Returns the versions that a unit would get by loading a credential now.
