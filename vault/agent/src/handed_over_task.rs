@@ -56,7 +56,7 @@ pub(super) struct SavedTaskRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SavedBackend {
     Shared(SubtreeId),
-    Dedicated { alone: ExclusiveOwner, key: [u8; 16], offered: u64 },
+    Dedicated { owner: ExclusiveOwner, key: [u8; 16], offered: u64 },
     Memory,
 }
 
@@ -65,7 +65,7 @@ impl SavedBackend {
         match &directory.backend {
             FileBackend::Shared(_, id) => Self::Shared(*id),
             FileBackend::Dedicated(dedicated) => Self::Dedicated {
-                alone: dedicated.owner,
+                owner: dedicated.owner,
                 key: dedicated.key,
                 offered: dedicated.system().capabilities(),
             },
@@ -75,7 +75,7 @@ impl SavedBackend {
 
     pub(super) fn subtree(self) -> Option<SubtreeId> {
         match self {
-            Self::Shared(id) | Self::Dedicated { alone: ExclusiveOwner { id, .. }, .. } => Some(id),
+            Self::Shared(id) | Self::Dedicated { owner: ExclusiveOwner { id, .. }, .. } => Some(id),
             Self::Memory => None,
         }
     }
@@ -92,7 +92,7 @@ impl SavedBackend {
     fn to_message(self) -> wire::TaskFiles {
         let kind = match self {
             Self::Shared(id) => FilesKind::Shared(id.number()),
-            Self::Dedicated { alone: ExclusiveOwner { id, uid, gid }, key, offered } => {
+            Self::Dedicated { owner: ExclusiveOwner { id, uid, gid }, key, offered } => {
                 let id = id.number();
                 let key = key.to_vec();
                 FilesKind::Dedicated(wire::OwnFileSystem { id, uid, gid, key, offered })
@@ -108,11 +108,8 @@ impl SavedBackend {
             FilesKind::Shared(id) => Self::Shared(to_subtree(id)),
             FilesKind::Dedicated(wire::OwnFileSystem { id, uid, gid, key, offered }) => {
                 let key = key.try_into().map_err(|_| DecodeError)?;
-                Self::Dedicated {
-                    alone: ExclusiveOwner { id: to_subtree(id), uid, gid },
-                    key,
-                    offered,
-                }
+                let owner = ExclusiveOwner { id: to_subtree(id), uid, gid };
+                Self::Dedicated { owner, key, offered }
             }
             FilesKind::Memory(_) => Self::Memory,
         })
@@ -175,6 +172,7 @@ impl SavedTaskRecord {
             hostname: self.node.hostname.clone(),
             secrets: Some(self.secrets.to_message()),
             configs: self.configs.map(SavedBackend::to_message),
+            // Versions start at 1, so 0 stands for none.
             desired: files.iter().map(|file| file.current.unwrap_or(0)).collect(),
             // Either every file has a previous version or none does.
             previous: files.iter().map_while(|file| file.previous).collect(),
@@ -182,6 +180,7 @@ impl SavedTaskRecord {
             certificates: certificates.iter().map(encode_certificate).collect(),
         });
 
+        // `decode` takes the values and keys in the order in which the message lists them.
         let length = saturate::<u64>(message.len()).to_le_bytes();
         let mut parts = vec![&length[..], &message];
         parts.extend(values.values().map(|value| value.content.expose()));
@@ -192,23 +191,24 @@ impl SavedTaskRecord {
         parts.concat()
     }
 
+    /// Decodes the output of [`Self::encode`], copying the values and keys into guarded memory.
     fn decode(bytes: &[u8]) -> io::Result<Self> {
         let (length, rest) = bytes.split_first_chunk().ok_or(DecodeError)?;
         let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| DecodeError)?;
-        let (message, mut rest) = rest.split_at_checked(length).ok_or(DecodeError)?;
-        let message: wire::TaskRecord = message::decode(message)?;
+        let (encoded, mut contents) = rest.split_at_checked(length).ok_or(DecodeError)?;
+        let message: wire::TaskRecord = message::decode(encoded)?;
 
+        // The raw values come first in `contents`, followed by the keys of the certificates.
         let mut values = BTreeMap::new();
-        for value in message.values {
-            let length = usize::try_from(value.bytes).map_err(|_| DecodeError)?;
-            let bytes = rest.split_off(..length).ok_or(DecodeError)?;
-            let (key, value) = decode_value(&value, bytes)?;
+        for description in &message.values {
+            let (key, value) = decode_value(description, &mut contents)?;
             values.insert(key, value);
         }
 
         let spec = decode_task(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
         let mut files = Vec::new();
         for (index, grant) in spec.grants.iter().enumerate() {
+            // Versions start at 1, so 0 stands for none.
             let current = message.desired.get(index).copied().filter(|number| *number > 0);
             let previous = message.previous.get(index).copied().filter(|number| *number > 0);
             files.push(FileVersions { grant: grant.clone(), desired: current, current, previous });
@@ -216,7 +216,7 @@ impl SavedTaskRecord {
 
         let mut certificates = Vec::new();
         for certificate in message.certificates {
-            certificates.push(decode_certificate(certificate, &mut rest)?);
+            certificates.push(decode_certificate(certificate, &mut contents)?);
         }
 
         let versions = TaskVersions {
@@ -335,16 +335,19 @@ fn encode_value((key, value): (&ValueKey, &Value)) -> wire::TaskValue {
     }
 }
 
-fn decode_value(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
+/// Decodes a value, taking its bytes from the front of `contents`.
+fn decode_value(value: &wire::TaskValue, contents: &mut &[u8]) -> io::Result<(ValueKey, Value)> {
+    let length = usize::try_from(value.bytes).map_err(|_| DecodeError)?;
+    let bytes = contents.split_off(..length).ok_or(DecodeError)?;
+
     let class = if value.class == 0 { Class::Secret } else { Class::Config };
     let object = ObjectId::parse(&value.object).map_err(io::Error::other)?;
-    let version = value.version;
-    let is_template = value.is_template;
+    let field = value.field.map(FieldDigest);
+    let key = ValueKey { class, object, version: value.version, field };
+
     let created_at = Timestamp::from_nanos(value.created_at);
-    let content = Guarded::copy_of(bytes);
-    let content = Arc::new(content.map_err(io::Error::other)?);
-    let key = ValueKey { class, object, version, field: value.field.map(FieldDigest) };
-    Ok((key, Value { created_at, is_template, content }))
+    let content = Arc::new(Guarded::copy_of(bytes).map_err(io::Error::other)?);
+    Ok((key, Value { created_at, is_template: value.is_template, content }))
 }
 
 fn key(id: TaskId) -> String {
@@ -484,7 +487,7 @@ mod tests {
             facts: Some(Arc::new(facts)),
             node: TemplateNode { node_id: "n".to_owned(), hostname: "h".to_owned() },
             secrets: SavedBackend::Dedicated {
-                alone: ExclusiveOwner { id, uid: 5, gid: 6 },
+                owner: ExclusiveOwner { id, uid: 5, gid: 6 },
                 key: [3; 16],
                 offered: 4,
             },

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use coffer_fusefs::ram::RamFiles;
 use coffer_fusefs::{File, FileSystem, PidNamespace, PublishedSubtree, StartError};
 use coffer_runner::supervisor::FILES;
-use coffer_runner::supervisor::client::SavedDescriptors;
+use coffer_runner::supervisor::client::{SavedDescriptors, SupervisorClient};
 
 use super::delivery::{
     DedicatedFileSystem, DeliveredDirectory, DeliveryContext, FileBackend, WAITERS, options,
@@ -44,57 +44,36 @@ pub fn inherit(
     context: &DeliveryContext,
 ) -> Result<InheritedTasks, TakeoverError> {
     let mut saved_waiters = WaitersByKey::new();
-    let mut files = None;
-    let mut saved_tasks = Vec::new();
+    let mut shared_entry = None;
+    let mut task_entries = Vec::new();
     for entry in saved_entries {
         if entry.key == FILES {
-            files = Some(entry);
+            shared_entry = Some(entry);
         } else if entry.key.starts_with(WAITERS) {
-            let numbers = entry.note.as_chunks::<8>().0.iter().copied();
-            saved_waiters.insert(entry.key, numbers.map(u64::from_le_bytes).collect());
+            let (numbers, _) = entry.note.as_chunks::<8>();
+            saved_waiters
+                .insert(entry.key, numbers.iter().copied().map(u64::from_le_bytes).collect());
         } else {
-            let key = entry.key.clone();
-            match SavedTask::read(entry) {
-                Ok(task) => saved_tasks.extend(task),
-                Err(error) => {
-                    tracing::error!(key, %error, "cannot recover a task; stopping it");
-                    context.supervisor.remove_descriptors(&key);
-                }
-            }
+            task_entries.push(entry);
         }
     }
-
-    let mut visible_tasks = Vec::new();
-    for task in saved_tasks {
-        match task.visible_files() {
-            Ok(visible) => visible_tasks.push((task, visible)),
-            Err(error) => {
-                tracing::error!(%error, "cannot restore a task's files");
-                task.end(&context.supervisor);
-            }
-        }
-    }
+    let saved_tasks = read_tasks(task_entries, &context.supervisor);
 
     // Blocked readers are served as soon as a file system resumes, so register the tasks first to
     // get those opens audited.
-    for (SavedTask { id, record, .. }, visible) in &visible_tasks {
-        let service = record.facts.as_ref().map(|facts| facts.service);
-        let opens = &record.versions.opens;
-        opens.set_init(record.init_pid, &record.spec);
-        opens.set_files(&visible.current, &record.spec, service);
-        let backends = record.configs.into_iter().chain([record.secrets]);
-        for tree in backends.filter_map(SavedBackend::subtree) {
-            context.opens.register(tree, *id, service);
-            context.task_opens.register(tree, *id, opens);
-        }
+    for (task, visible) in &saved_tasks {
+        register_opens(task, visible, context);
     }
+    let shared = match shared_entry {
+        Some(entry) => Some(resume_shared(entry, &saved_tasks, &saved_waiters, context)?),
+        None => None,
+    };
 
-    let shared =
-        files.map(|files| resume(files, &visible_tasks, &saved_waiters, context)).transpose()?;
+    let restorer = Restorer { shared: shared.as_ref(), saved_waiters, context };
     let mut tasks = Vec::new();
-    for (task, visible) in visible_tasks {
+    for (task, visible) in saved_tasks {
         let id = task.id;
-        match restore_task(task, visible, (shared.as_ref(), &saved_waiters), context) {
+        match restorer.restore_task(task, visible) {
             Ok(task) => tasks.push(task),
             Err(error) => {
                 tracing::error!(task = %id, %error, "cannot restore a task's files");
@@ -106,17 +85,61 @@ pub fn inherit(
     Ok(InheritedTasks { shared, tasks })
 }
 
+/// Reads the saved tasks and rebuilds their files. Stops the tasks for which either step fails.
+fn read_tasks(
+    entries: Vec<SavedDescriptors>,
+    supervisor: &SupervisorClient,
+) -> Vec<(SavedTask, VisibleFiles)> {
+    let mut tasks = Vec::new();
+    for entry in entries {
+        let key = entry.key.clone();
+        match SavedTask::read(entry) {
+            Ok(task) => tasks.extend(task),
+            Err(error) => {
+                tracing::error!(key, %error, "cannot recover a task; stopping it");
+                supervisor.remove_descriptors(&key);
+            }
+        }
+    }
+
+    let mut rebuilt = Vec::new();
+    for task in tasks {
+        match task.visible_files() {
+            Ok(visible) => rebuilt.push((task, visible)),
+            Err(error) => {
+                tracing::error!(%error, "cannot restore a task's files");
+                task.end(supervisor);
+            }
+        }
+    }
+    rebuilt
+}
+
+/// Attributes the opens in a task's directories to that task.
+fn register_opens(task: &SavedTask, visible: &VisibleFiles, context: &DeliveryContext) {
+    let record = &task.record;
+    let service = record.facts.as_ref().map(|facts| facts.service);
+    let opens = &record.versions.opens;
+    opens.set_init(record.init_pid, &record.spec);
+    opens.set_files(&visible.current, &record.spec, service);
+
+    let backends = record.configs.into_iter().chain([record.secrets]);
+    for tree in backends.filter_map(SavedBackend::subtree) {
+        context.opens.register(tree, task.id, service);
+        context.task_opens.register(tree, task.id, opens);
+    }
+}
+
 /// Resumes the shared file system with the files of all its tasks.
-fn resume(
+fn resume_shared(
     saved: SavedDescriptors,
     tasks: &[(SavedTask, VisibleFiles)],
     saved_waiters: &WaitersByKey,
     context: &DeliveryContext,
 ) -> Result<Arc<FileSystem>, TakeoverError> {
-    let invalid_data = || io::Error::from(io::ErrorKind::InvalidData);
-    let (key, offered) = saved.note.split_first_chunk::<16>().ok_or_else(invalid_data)?;
-    let offered =
-        offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(invalid_data)?;
+    // `save_to_supervisor` wrote the file system's key, followed by the kernel's capabilities.
+    let (key, rest) = saved.note.split_first_chunk::<16>().ok_or_else(invalid_data)?;
+    let capabilities = u64::from_le_bytes(*rest.first_chunk().ok_or_else(invalid_data)?);
 
     let mut published = Vec::new();
     for (task, VisibleFiles { current, previous, namespace }) in tasks {
@@ -128,8 +151,8 @@ fn resume(
                 namespace: namespace.clone(),
             });
         }
-        if let (Some(SavedBackend::Shared(id)), Some(configs)) =
-            (task.record.configs, &current.configs)
+        if let Some(SavedBackend::Shared(id)) = task.record.configs
+            && let Some(configs) = &current.configs
         {
             published.push(PublishedSubtree {
                 id,
@@ -140,7 +163,7 @@ fn resume(
         }
     }
 
-    let saved_system = saved_file_system(saved.files, offered, saved_waiters.get(WAITERS))?;
+    let saved_system = saved_file_system(saved.files, capabilities, saved_waiters.get(WAITERS))?;
     let system = FileSystem::resume(options(*key, None, context), saved_system, published)?;
     Ok(Arc::new(system))
 }
@@ -152,7 +175,7 @@ fn saved_file_system(
 ) -> io::Result<coffer_fusefs::SavedFileSystem> {
     let mut fds = fds.into_iter();
     let (Some(device), Some(root)) = (fds.next(), fds.next()) else {
-        return Err(io::ErrorKind::InvalidData.into());
+        return Err(invalid_data());
     };
     Ok(coffer_fusefs::SavedFileSystem {
         device,
@@ -163,69 +186,70 @@ fn saved_file_system(
     })
 }
 
-/// Restores a task and its files, whichever backend serves them.
-fn restore_task(
-    task: SavedTask,
-    VisibleFiles { current, previous, namespace }: VisibleFiles,
-    shared_state: (Option<&Arc<FileSystem>>, &WaitersByKey),
-    context: &DeliveryContext,
-) -> Result<HandedOverTask, TakeoverError> {
-    let SavedTask { id, record, task_fds, descriptors: [secret_fds, config_fds] } = task;
-    let restore_dir = |kind, files, descriptors| {
-        let backend = restore_backend(kind, files, descriptors, &namespace, shared_state, context)?;
-        Ok::<_, TakeoverError>(DeliveredDirectory::inherited(backend, context))
-    };
-    let (secrets_before, configs_before) =
-        previous.map_or((None, None), |previous| (Some(previous.secrets), previous.configs));
-    let secrets = restore_dir(record.secrets, (current.secrets, secrets_before), secret_fds)?;
-    let configs = record.configs.zip(current.configs);
-    let configs =
-        configs.map(|(kind, current)| restore_dir(kind, (current, configs_before), config_fds));
-    let configs = configs.transpose()?;
-    Ok(HandedOverTask { id, record, task_fds, files: DeliveredFiles { secrets, configs } })
+fn invalid_data() -> io::Error {
+    io::ErrorKind::InvalidData.into()
 }
 
-fn restore_backend(
-    kind: SavedBackend,
-    (files, previous): (Vec<File>, Option<Vec<File>>),
-    descriptors: Vec<OwnedFd>,
-    namespace: &PidNamespace,
-    (shared, saved_waiters): (Option<&Arc<FileSystem>>, &WaitersByKey),
-    context: &DeliveryContext,
-) -> Result<FileBackend, TakeoverError> {
-    match kind {
-        SavedBackend::Shared(id) => {
-            // If the shared file system was aborted, the task's reads only return errors.
-            let shared = shared.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
-            Ok(FileBackend::Shared(Arc::clone(shared), id))
+/// The state that is needed to restore any task's files, whichever backend serves them.
+struct Restorer<'a> {
+    shared: Option<&'a Arc<FileSystem>>,
+    saved_waiters: WaitersByKey,
+    context: &'a DeliveryContext,
+}
+
+impl Restorer<'_> {
+    fn restore_task(
+        &self,
+        SavedTask { id, record, task_fds, descriptors: [secret_fds, config_fds] }: SavedTask,
+        VisibleFiles { current, previous, namespace }: VisibleFiles,
+    ) -> Result<HandedOverTask, TakeoverError> {
+        let (old_secrets, old_configs) =
+            previous.map_or_default(|previous| (Some(previous.secrets), previous.configs));
+
+        let secrets =
+            self.restore_dir(record.secrets, current.secrets, old_secrets, secret_fds, &namespace)?;
+        let mut configs = None;
+        if let Some((saved, files)) = record.configs.zip(current.configs) {
+            configs = Some(self.restore_dir(saved, files, old_configs, config_fds, &namespace)?);
         }
-        SavedBackend::Dedicated { alone: owner, key, offered } => {
-            let saved_system = saved_file_system(
-                descriptors,
-                offered,
-                saved_waiters.get(&waiters_key(Some(owner))),
-            )?;
-            let published = PublishedSubtree {
-                id: owner.id,
-                files,
-                previous_files: previous,
-                namespace: namespace.clone(),
-            };
-            let system = FileSystem::resume(
-                options(key, Some(owner), context),
-                saved_system,
-                vec![published],
-            )?;
-            Ok(FileBackend::Dedicated(DedicatedFileSystem::resumed(system, owner, key, context)))
-        }
-        SavedBackend::Memory => {
-            let root = descriptors.into_iter().next();
-            let root = root.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
-            let ram_files = RamFiles::resume(root)?;
-            // The previous daemon may have died after saving the new versions but before publishing
-            // them.
-            ram_files.replace(&files)?;
-            Ok(FileBackend::Memory(ram_files))
-        }
+
+        Ok(HandedOverTask { id, record, task_fds, files: DeliveredFiles { secrets, configs } })
+    }
+
+    /// Resumes serving one directory of a task.
+    fn restore_dir(
+        &self,
+        saved: SavedBackend,
+        files: Vec<File>,
+        previous_files: Option<Vec<File>>,
+        fds: Vec<OwnedFd>,
+        namespace: &PidNamespace,
+    ) -> Result<DeliveredDirectory, TakeoverError> {
+        let Self { shared, ref saved_waiters, context } = *self;
+        let backend = match saved {
+            SavedBackend::Shared(id) => {
+                // If the shared file system was aborted, the task's reads only return errors.
+                let shared = shared.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
+                FileBackend::Shared(Arc::clone(shared), id)
+            }
+            SavedBackend::Dedicated { owner, key, offered } => {
+                let waiters = saved_waiters.get(&waiters_key(Some(owner)));
+                let saved_system = saved_file_system(fds, offered, waiters)?;
+                let namespace = namespace.clone();
+                let subtree = PublishedSubtree { id: owner.id, files, previous_files, namespace };
+                let options = options(key, Some(owner), context);
+                let system = FileSystem::resume(options, saved_system, vec![subtree])?;
+                FileBackend::Dedicated(DedicatedFileSystem::resumed(system, owner, key, context))
+            }
+            SavedBackend::Memory => {
+                let root = fds.into_iter().next().ok_or_else(invalid_data)?;
+                let ram_files = RamFiles::resume(root)?;
+                // The previous daemon may have died after saving the new versions but before
+                // publishing them.
+                ram_files.replace(&files)?;
+                FileBackend::Memory(ram_files)
+            }
+        };
+        Ok(DeliveredDirectory::inherited(backend, context))
     }
 }
