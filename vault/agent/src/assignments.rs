@@ -40,46 +40,41 @@ pub struct AssignmentStream {
     stream: Streaming<swarmkit::AssignmentsMessage>,
     /// The sequence marker of the last message received. The next incremental message must refer to
     /// it.
-    reached: String,
+    last_marker: String,
 }
 
 impl AssignmentStream {
     pub fn new(stream: Streaming<swarmkit::AssignmentsMessage>) -> Self {
-        Self { stream, reached: String::new() }
+        Self { stream, last_marker: String::new() }
     }
 
-    /// Waits for the next update.
+    /// Waits for the next update. Fails if the session has ended, or if a message was missed.
     pub async fn next(&mut self) -> Result<AssignmentUpdate, Status> {
-        let message = self.stream.message().await?;
-        let message =
-            message.ok_or_else(|| Status::unavailable("the manager ended the session"))?;
+        let Some(message) = self.stream.message().await? else {
+            return Err(Status::unavailable("the manager ended the session"));
+        };
 
         let is_complete = message.r#type() == Type::Complete;
-        if !is_complete && message.applies_to != self.reached {
+        if !is_complete && message.applies_to != self.last_marker {
             return Err(Status::data_loss("missed an assignment update from the manager"));
         }
-        self.reached = message.results_in;
+        self.last_marker = message.results_in;
 
-        let has_more = message.coffer_goes_on;
-        let mut update =
-            AssignmentUpdate { is_complete, tasks: Vec::new(), values: Vec::new(), has_more };
+        let mut tasks = Vec::new();
+        let mut values = Vec::new();
         for change in message.changes {
             let is_present = change.action() == AssignmentAction::Update;
-            let (class, value) = match change.assignment.unwrap_or_default().item {
-                None => return Err(parse_error()),
-                Some(Item::Task(task)) => {
+            match change.assignment.unwrap_or_default().item.ok_or_else(parse_error)? {
+                Item::Task(task) => {
                     let id = TaskId::parse(&task.id).map_err(|_| parse_error())?;
-                    let task = is_present.then(|| decode_assignment(&task)).transpose()?;
-                    update.tasks.push((id, task));
-                    continue;
+                    tasks.push((id, is_present.then(|| decode_assignment(&task)).transpose()?));
                 }
-                Some(Item::Secret(value)) => (Class::Secret, value),
-                Some(Item::Config(value)) => (Class::Config, value),
-            };
-            update.values.push(decode_assigned_value(class, value, is_present)?);
+                Item::Secret(value) => values.push(decode_value(Class::Secret, value, is_present)?),
+                Item::Config(value) => values.push(decode_value(Class::Config, value, is_present)?),
+            }
         }
 
-        Ok(update)
+        Ok(AssignmentUpdate { is_complete, tasks, values, has_more: message.coffer_goes_on })
     }
 }
 
@@ -88,20 +83,21 @@ fn parse_error() -> Status {
 }
 
 fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
-    let parse_state = |number| TaskState::from_number(number).ok_or_else(parse_error);
-
     // The spec of a volume without files has no bytes.
     let has_spec = !task.coffer_spec.is_empty() || task.coffer_volume.is_some();
     // A newer manager may send a spec that this version does not support. Only that task is then
     // rejected.
     let spec = if has_spec { decode_task_bytes(&task.coffer_spec).ok() } else { None };
 
+    // Versions start at 1, so 0 stands for a grant that has none.
     let versions = task.coffer_versions.iter().map(|&number| (number > 0).then_some(number));
+    let reached = task.status.as_ref().map_or(0, |status| status.state);
+
     Ok(Assignment {
         spec: spec.map(Arc::new),
         facts: decode_metadata(task).map(Arc::new),
-        desired: parse_state(task.desired_state)?,
-        reached: parse_state(task.status.as_ref().map_or(0, |status| status.state))?,
+        desired: TaskState::from_number(task.desired_state).ok_or_else(parse_error)?,
+        reached: TaskState::from_number(reached).ok_or_else(parse_error)?,
         versions: versions.collect(),
         volume: task.coffer_volume.clone().map(|volume| VolumeAssignment {
             roots: volume.roots,
@@ -129,7 +125,7 @@ fn decode_metadata(task: &swarmkit::Task) -> Option<TaskMetadata> {
     })
 }
 
-fn decode_assigned_value(
+fn decode_value(
     class: Class,
     value: AssignedValue,
     is_present: bool,
@@ -193,10 +189,11 @@ fn encode_update(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let status = &report.status;
     let held_versions = report.held.iter().flatten();
     let container = status.container.as_ref();
+
     // A container status always includes an exit code. Omit it for a task that stopped without one,
     // which would otherwise look like a success.
-    let has_container_status =
-        status.exit_code.is_some() || container.is_some() && !status.state.has_ended();
+    let has_live_container = container.is_some() && !status.state.has_ended();
+    let has_container_status = status.exit_code.is_some() || has_live_container;
 
     swarmkit::TaskStatusUpdate {
         task_id: report.task.to_string(),
@@ -204,7 +201,7 @@ fn encode_update(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
             state: status.state.number(),
             err: status.error.clone(),
             container: has_container_status.then(|| swarmkit::ContainerStatus {
-                container_id: container.map_or_else(String::new, |container| container.id.clone()),
+                container_id: container.map_or_default(|container| container.id.clone()),
                 exit_code: status.exit_code.unwrap_or(0),
             }),
             port_status: container.map(|container| swarmkit::PortStatus {

@@ -48,6 +48,7 @@ pub(crate) async fn serve(
     Ok(())
 }
 
+/// Streams the lines that one subscription asks for to the manager.
 async fn publish(
     mut client: LogBrokerClient<Channel>,
     logs: Logs,
@@ -58,8 +59,7 @@ async fn publish(
     let ids = selector.unwrap_or_default().task_ids;
     let tasks: Vec<TaskId> = ids.iter().filter_map(|id| TaskId::parse(id).ok()).collect();
     let swarmkit::LogSubscriptionOptions { follow, tail, since } = options.unwrap_or_default();
-    let since = period_to_nanos(since);
-    let range = Range { tail: decode_tail(tail), since, follow };
+    let range = Range { tail: decode_tail(tail), since: period_to_nanos(since), follow };
 
     let (sender, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let to_message = move |lines: Vec<LogLine>| swarmkit::PublishLogsMessage {
@@ -71,19 +71,20 @@ async fn publish(
     let rest = ReceiverStream::new(receiver).ready_chunks(LINES_WAITING_MAX).map(to_message);
     let publishing = client.publish_logs(first.chain(rest));
 
-    // Finished tasks produce no more output.
-    let is_running = |task: &TaskId| {
-        let work = works.borrow();
-        work.assignments.get(task).is_some_and(|task| !task.reached.has_ended())
+    let select_tasks = || TaskSelection {
+        tasks: tasks.clone(),
+        has_more: tasks.iter().any(|task| is_running(&works.borrow(), *task)),
     };
-    let selection =
-        || TaskSelection { tasks: tasks.clone(), has_more: tasks.iter().any(is_running) };
-    let streaming = logs.stream_lines(range, selection, sender);
+    let streaming = logs.stream_lines(range, select_tasks, sender);
 
     let (result, ()) = tokio::join!(publishing, streaming);
     if let Err(status) = result {
         tracing::debug!(error = status.message(), "cannot publish task logs");
     }
+}
+
+fn is_running(work: &Work, task: TaskId) -> bool {
+    work.assignments.get(&task).is_some_and(|assignment| !assignment.reached.has_ended())
 }
 
 fn encode_line(line: LogLine) -> swarmkit::LogMessage {

@@ -49,23 +49,13 @@ pub struct Range {
 }
 
 /// The output of this node's tasks. Clones share the same buffers.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Logs {
     rings: Arc<Mutex<BTreeMap<TaskId, OutputRing>>>,
     /// Finished tasks, ordered by the size of their output.
     ended: Arc<Mutex<BTreeSet<(usize, TaskId)>>>,
     /// A change counter that wakes the readers that are following the logs.
     changes: Arc<watch::Sender<u64>>,
-}
-
-impl Default for Logs {
-    fn default() -> Self {
-        Self {
-            rings: Arc::default(),
-            ended: Arc::default(),
-            changes: Arc::new(watch::Sender::new(0)),
-        }
-    }
 }
 
 impl Logs {
@@ -109,11 +99,6 @@ impl Logs {
         self.ended.lock().retain(|(_, task)| is_kept(*task));
     }
 
-    /// Returns a receiver that is notified whenever a task writes output.
-    fn changes(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
-    }
-
     /// Returns the positions of a task's last `count` retained lines.
     fn last(&self, task: TaskId, count: usize) -> Positions {
         let rings = self.rings.lock();
@@ -150,25 +135,27 @@ impl Logs {
     pub async fn stream_lines(
         &self,
         range: Range,
-        tasks: impl Fn() -> TaskSelection,
+        select_tasks: impl Fn() -> TaskSelection,
         lines: mpsc::Sender<LogLine>,
     ) {
         let tail = range.tail.map_or(usize::MAX, saturate::<usize>);
-        let mut changes = self.changes();
-        let mut ends = BTreeMap::new();
+        let mut changes = self.changes.subscribe();
+        // The position in each task's output at which the previous round ended.
+        let mut cursors = BTreeMap::new();
 
         loop {
+            // Do this before reading, so that any later output causes another round.
             changes.borrow_and_update();
-            let TaskSelection { tasks, has_more } = tasks();
+            let TaskSelection { tasks, has_more } = select_tasks();
             let mut pending = BTreeMap::new();
             for task in tasks {
-                let Positions { start, end } = self.last(task, tail);
-                let start = ends.insert(task, end).unwrap_or(start);
-                pending.extend(self.next(task, start..end, range.since));
+                let latest = self.last(task, tail);
+                let start = cursors.insert(task, latest.end).unwrap_or(latest.start);
+                pending.extend(self.next(task, start..latest.end, range.since));
             }
 
-            let sent = send_lines(self, pending, range.since, &lines).await;
-            if sent.is_none() || !has_more || !range.follow {
+            let is_reader_gone = send_lines(self, pending, range.since, &lines).await.is_none();
+            if is_reader_gone || !has_more || !range.follow {
                 return;
             }
 

@@ -35,6 +35,7 @@ pub struct SessionUpdate {
     pub is_renewal_requested: bool,
 }
 
+/// Describes this node in Swarm's terms. Only [`begin`] fills in the trusted roots.
 fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
     let machine = &worker.machine;
     swarmkit::NodeDescription {
@@ -132,9 +133,7 @@ impl Session {
         let secs = u64::try_from(period.seconds).unwrap_or(0);
         Ok(Duration::new(secs, u32::try_from(period.nanos).unwrap_or(0).min(999_999_999)))
     }
-}
 
-impl Session {
     /// Reports that this node has saved the given root CA bundle to disk.
     pub(crate) async fn report_trusted_roots(&mut self, roots: &str) -> Result<(), Status> {
         let request = swarmkit::HeartbeatRequest {
@@ -147,8 +146,11 @@ impl Session {
     }
 }
 
+fn parse_error() -> Status {
+    Status::internal("cannot parse the manager's session message")
+}
+
 fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Status> {
-    let parse_error = || Status::internal("cannot parse the manager's session message");
     let node = message.node.ok_or_else(parse_error)?;
     let role = match swarmkit::NodeRole::try_from(node.role).map_err(|_| parse_error())? {
         swarmkit::NodeRole::Worker => Role::Worker,
@@ -164,16 +166,14 @@ fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Stat
     };
 
     let issuance = node.certificate.unwrap_or_default().status.unwrap_or_default().state;
-    let rotate = i32::from(swarmkit::issuance_status::State::Rotate);
+    let is_renewal_requested = issuance == i32::from(swarmkit::issuance_status::State::Rotate);
+
     let peers = message.managers.into_iter().filter_map(|manager| manager.peer);
-    let peers = peers.map(|peer| Peer { node_id: peer.node_id, addr: peer.addr });
+    let managers = peers
+        .map(|peer| Peer { node_id: peer.node_id, addr: peer.addr })
+        .take(MANAGERS_LISTED_MAX)
+        .collect();
     let roots = String::from_utf8(message.root_ca).map_err(|_| parse_error())?;
 
-    Ok(SessionUpdate {
-        role,
-        availability,
-        managers: peers.take(MANAGERS_LISTED_MAX).collect(),
-        roots,
-        is_renewal_requested: issuance == rotate,
-    })
+    Ok(SessionUpdate { role, availability, managers, roots, is_renewal_requested })
 }

@@ -298,10 +298,15 @@ impl Worker {
     /// Refreshes the manager list by querying the known managers. No single manager can replace the
     /// list on its own.
     pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
-        self.poll_managers(false).await
+        self.poll_managers(self.poller()).await
     }
 
-    async fn poll_managers(&self, is_by_key: bool) -> io::Result<()> {
+    fn poller(&self) -> ManagerPoller<'_> {
+        ManagerPoller { tls: &self.tls, cluster: self.membership.cluster, is_by_key: false }
+    }
+
+    /// Asks every known address for the list of managers, and saves the result if it has changed.
+    async fn poll_managers(&self, poller: ManagerPoller<'_>) -> io::Result<()> {
         let _guard = self.refreshing.lock().await;
         let before = self.trusted_managers();
         let known_peers = self.addresses().managers;
@@ -310,10 +315,10 @@ impl Worker {
             .into_iter()
             .map(|manager| manager.addr)
             .chain(known_peers.into_iter().map(|peer| peer.addr))
-            .chain(self.hints.addresses());
-        let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
+            .chain(self.hints.addresses())
+            .filter(|addr| !addr.is_empty())
+            .collect();
 
-        let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster, is_by_key };
         let responses = poller.poll_known_managers(&before.candidates(), addrs).await;
         let after = before.clone().updated_from(&responses);
 
@@ -403,7 +408,7 @@ impl Worker {
         }
 
         // The managers may have replaced their keys while this node was away.
-        self.poll_managers(true).await?;
+        self.poll_managers(ManagerPoller { is_by_key: true, ..self.poller() }).await?;
         self.ask_known_managers(&key_and_csr).await
     }
 
@@ -464,14 +469,16 @@ pub async fn refresh_managers_loop(worker: &Worker) {
 
 /// Renews the certificate whenever a renewal is due or requested. Never returns.
 pub async fn renew_certificate_loop(worker: &Worker) {
+    // Spread out the renewals of workers whose certificates were issued together.
     let jitter = u32::from_le_bytes(entropy::random());
 
     loop {
+        // Wait in steps and recalculate, because the clock or the certificate may change meanwhile.
         let remaining = Duration::from_secs(secs_until_renewal(worker, jitter));
         let request = worker.wants_renewal.notified();
-        if !remaining.is_zero()
-            && timeout(remaining.min(NODE_RENEW_CHECK_INTERVAL), request).await.is_err()
-        {
+        let pause = remaining.min(NODE_RENEW_CHECK_INTERVAL);
+        let should_renew = remaining.is_zero() || timeout(pause, request).await.is_ok();
+        if !should_renew {
             continue;
         }
 
@@ -483,6 +490,7 @@ pub async fn renew_certificate_loop(worker: &Worker) {
             worker.wants_renewal.notify_one();
         } else if secs_until_renewal(worker, jitter) == 0 {
             tracing::warn!("this worker's new certificate is already due: check its clock");
+            // Wait, or this would renew in a tight loop.
             timeout(RENEW_CHECK_INTERVAL, worker.wants_renewal.notified()).await.ok();
         }
     }

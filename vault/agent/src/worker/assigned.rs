@@ -17,16 +17,11 @@ use tokio::time::timeout;
 use crate::assignments::{AssignmentUpdate, Reporter};
 use crate::{Values, Work};
 
+#[derive(Default)]
 pub struct WorkerAssignments {
     works: watch::Sender<Arc<Work>>,
     /// `None` while there is no session.
     reporter: watch::Sender<Option<Reporter>>,
-}
-
-impl Default for WorkerAssignments {
-    fn default() -> Self {
-        Self { works: watch::Sender::new(Arc::default()), reporter: watch::Sender::new(None) }
-    }
 }
 
 impl WorkerAssignments {

@@ -177,6 +177,7 @@ pub async fn maintain_session(
 }
 
 /// Tries each manager until one gives this worker a session, and returns when that session ends.
+/// Returns `None` if the caller should begin another round.
 async fn try_managers(
     worker: &Worker,
     info: &mut WorkerInfo,
@@ -184,6 +185,7 @@ async fn try_managers(
     retry: &mut RetryState,
 ) -> Option<LoopExit> {
     let mut managers = worker.managers();
+    // The sort is stable, so the other managers stay in their random order.
     managers.sort_by_key(|peer| retry.try_last.as_ref() == Some(peer));
 
     for peer in managers {
@@ -195,7 +197,6 @@ async fn try_managers(
             retry.record_refresh(worker.hints.addresses());
         }
 
-        // All managers lead to the same leader, so there is no use in trying the next one.
         let is_overloaded = matches!(outcome, Err(SessionError::Overloaded));
         match outcome {
             Ok(SessionOutcome::LoopExit(exit)) => return Some(exit),
@@ -213,6 +214,8 @@ async fn try_managers(
         if *control.borrow() != WorkerControl::Continue {
             return Some(LoopExit::Stopped);
         }
+
+        // All managers lead to the same leader, so after an overload the next one is no better.
         if had_session || is_overloaded {
             retry.try_last = Some(peer);
             break;
@@ -335,6 +338,7 @@ struct OpenedSession {
     renewed: watch::Receiver<u64>,
 }
 
+/// Opens a session through one manager, and follows it until it ends.
 async fn run_session(
     worker: &Worker,
     info: &mut WorkerInfo,
@@ -342,6 +346,7 @@ async fn run_session(
     control: &mut watch::Receiver<WorkerControl>,
 ) -> Result<SessionOutcome, SessionError> {
     let start = Instant::now();
+    // Subscribe before dialing, so that a renewal during the handshake is not missed.
     let renewed = worker.renewed.subscribe();
     let channel = tokio::select! {
         channel = dial(worker, &peer.addr, LEADER) => channel?,
@@ -350,16 +355,17 @@ async fn run_session(
 
     let roots = worker.tls.roots();
     let description = info.current_description();
-    let result = timeout(WORKER_CALL_MAX, session::begin(channel, &description, &roots)).await;
-    let (session, updates, first_update) = match result.map_err(|_| SessionError::TimedOut)? {
+    let response = with_timeout(session::begin(channel, &description, &roots)).await?;
+    let (session, updates, first_update) = match response {
         // A status sent by the manager has no source error, but a transport failure does.
         Err(status) if status.source().is_some() => return Err(SessionError::Unanswered(status)),
-        result => result?,
+        response => response?,
     };
 
     tracing::info!(manager = peer.addr, "opened a session with the managers");
     worker.session_status.send_modify(|status| status.through = Some(peer.clone()));
-    if apply_update(worker, first_update).await? {
+    let is_promoted = apply_update(worker, first_update).await?;
+    if is_promoted {
         return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
     }
 
@@ -381,9 +387,7 @@ async fn follow_session(
     control: &mut watch::Receiver<WorkerControl>,
 ) -> Result<SessionOutcome, SessionError> {
     let OpenedSession { mut session, mut updates, mut roots, mut renewed } = opened;
-    let mut assignments = timeout(WORKER_CALL_MAX, session.assignments())
-        .await
-        .map_err(|_| SessionError::TimedOut)??;
+    let mut assignments = with_timeout(session.assignments()).await??;
     let mut received = ReceivedAssignments::default();
     let _reporter_guard = ReporterGuard::begin(worker, session.reporter());
 
@@ -393,22 +397,22 @@ async fn follow_session(
         if current_roots != roots {
             // Report the new root certificates, because a root CA rotation waits until the nodes
             // trust them.
-            timeout(WORKER_CALL_MAX, session.report_trusted_roots(&current_roots))
-                .await
-                .map_err(|_| SessionError::TimedOut)??;
+            with_timeout(session.report_trusted_roots(&current_roots)).await??;
             roots = current_roots;
         }
+
         tokio::select! {
             update = updates.next() => {
-                if apply_update(worker, update?).await? {
+                let is_promoted = apply_update(worker, update?).await?;
+                if is_promoted {
                     return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
                 }
             }
             update = assignments.next() => worker.assigned.apply(&mut received, update?),
             () = sleep_until(next_heartbeat) => {
-                let period = timeout(WORKER_CALL_MAX, session.heartbeat(&info.current_description())).await;
-                let period = period.map_err(|_| SessionError::TimedOut)??;
-                next_heartbeat = Instant::now() + period.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
+                let requested = with_timeout(session.heartbeat(&info.current_description())).await??;
+                let period = requested.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
+                next_heartbeat = Instant::now() + period;
             }
             () = info.changed() => next_heartbeat = Instant::now(),
             changed = renewed.changed() => {
@@ -419,12 +423,17 @@ async fn follow_session(
             instruction = stop_requested(control) => {
                 if instruction == WorkerControl::Leave {
                     // If this fails, the leader finds out through the missing heartbeats.
-                    timeout(WORKER_CALL_MAX, session.leave()).await.ok();
+                    with_timeout(session.leave()).await.ok();
                 }
                 return Ok(SessionOutcome::LoopExit(LoopExit::Stopped));
             }
         }
     }
+}
+
+/// Limits the duration of one call to a manager.
+async fn with_timeout<T>(call: impl Future<Output = T>) -> Result<T, SessionError> {
+    timeout(WORKER_CALL_MAX, call).await.map_err(|_| SessionError::TimedOut)
 }
 
 /// Serves task output and the log of secret opens on a separate connection, so that a slow reader
