@@ -30,7 +30,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::run::final_status;
+use super::run::{describe_failure, exit_code};
 
 /// How long a task may take to stop once its client is gone.
 const ORPHAN_GRACE: Duration = Duration::from_secs(5);
@@ -173,6 +173,9 @@ impl Client {
         async move {
             // The last chunk of input is empty, and needs no place in the window.
             let (chunks, queued) = mpsc::channel(ATTACH_WINDOW + 1);
+
+            // The task goes on after its input has ended. After its exit code has been sent, wait
+            // for the client to leave.
             tokio::select! {
                 _ = flow.handle_input(self.input, chunks, &stop, grace) => {}
                 () = flow.write_stdin(queued, stdin.as_mut()).then(|_| std::future::pending()) => {}
@@ -180,6 +183,7 @@ impl Client {
                 () = cutoff => {}
             }
 
+            // Nobody is attached any longer. This fails if the task has already exited.
             stop.stop(Signal::TERM.as_raw(), grace.min(ORPHAN_GRACE)).await.ok();
         }
     }
@@ -283,7 +287,6 @@ async fn send_signal(stop: &StopHandle, signal: i32, grace: Duration) {
 
 /// Describes a task's exit to its client, unless the status is unknown.
 fn exit_message(exit: &TaskExit) -> Option<AttachExit> {
-    let (_, error, code) = final_status(exit, false);
-    let reason = if matches!(exit, TaskExit::OutOfMemory { .. }) { error } else { String::new() };
-    Some(AttachExit { code: code?, reason })
+    let reason = describe_failure(exit).filter(|_| matches!(exit, TaskExit::OutOfMemory { .. }));
+    Some(AttachExit { code: exit_code(exit)?, reason: reason.unwrap_or_default() })
 }

@@ -18,6 +18,7 @@ use coffer_os::entropy;
 use coffer_pki::workload::{Serial, Summary, key_matches};
 use ring::digest::{SHA256, digest};
 
+use crate::task_files::FileOwner;
 use crate::task_start::RunError;
 pub(crate) use client::CertificateClient;
 use client::FetchedCertificate;
@@ -101,29 +102,30 @@ impl CertificateSet {
         &self,
         grant: &CertificateGrant,
         service: ServiceId,
-        (owner, group): (u32, u32),
+        owner: FileOwner,
     ) -> Result<Vec<File>, RunError> {
-        let to_file = |(name, mode, content)| {
-            Ok(File {
-                name: FileName::parse(&format!("{}/{name}", grant.target))
-                    .map_err(|source| RunError::Target(grant.target.clone(), source))?,
-                uid: grant.uid.unwrap_or(owner),
-                gid: grant.gid.unwrap_or(group),
-                mode,
-                object: service.to_string(),
-                version: self.version.into(),
-                inputs_hash: self.created_at.nanos(),
-                modified_ns: saturate(self.created_at.nanos()),
-                content: Arc::clone(content),
-            })
-        };
-        let parts = [
+        let mut files = Vec::new();
+        for (name, mode, content) in [
             ("cert.pem", PUBLIC_MODE, &self.chain),
             ("key.pem", grant.key_mode, &self.key),
             ("ca.pem", PUBLIC_MODE, &self.roots),
             ("both.pem", grant.key_mode, &self.both),
-        ];
-        parts.into_iter().map(to_file).collect()
+        ] {
+            files.push(File {
+                name: FileName::parse(&format!("{}/{name}", grant.target))
+                    .map_err(|source| RunError::Target(grant.target.clone(), source))?,
+                uid: grant.uid.unwrap_or(owner.uid),
+                gid: grant.gid.unwrap_or(owner.gid),
+                mode,
+                object: service.to_string(),
+                version: self.version.into(),
+                // `HeldCertificate::from_files` reads the creation time back from this field.
+                inputs_hash: self.created_at.nanos(),
+                modified_ns: saturate(self.created_at.nanos()),
+                content: Arc::clone(content),
+            });
+        }
+        Ok(files)
     }
 }
 
@@ -177,7 +179,8 @@ impl HeldCertificate {
     }
 
     fn mark_loaded(&mut self) {
-        (self.is_loaded, self.loaded_revision) = (true, self.revision);
+        self.is_loaded = true;
+        self.loaded_revision = self.revision;
     }
 }
 

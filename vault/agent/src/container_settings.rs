@@ -57,15 +57,18 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         is_stdin_open,
     } = options;
 
-    let mut host_config = Map::new();
-    let network = match network {
+    let network_mode = match network {
         Network::Runner => Value::Null,
         Network::Host => "host".into(),
         Network::None => "none".into(),
     };
+
+    // Leave out the settings that are empty, so that the engine applies its own defaults.
+    let empty_values = [json!(0), json!(false), json!([]), json!({}), Value::Null];
+    let mut host_config = Map::new();
     for (name, value) in [
         ("Mounts", mounts.iter().map(docker::mount).collect()),
-        ("NetworkMode", network),
+        ("NetworkMode", network_mode),
         ("PortBindings", bindings(ports)),
         ("NanoCpus", json!(limits.nano_cpus)),
         ("Memory", json!(limits.memory_bytes)),
@@ -82,16 +85,18 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         ("ReadonlyRootfs", json!(is_read_only)),
         ("OomScoreAdj", json!(oom_score_adj)),
     ] {
-        let defaults = [json!(0), json!(false), json!([]), json!({}), Value::Null];
-        if !defaults.contains(&value) {
+        if !empty_values.contains(&value) {
             host_config.insert(name.to_owned(), value);
         }
     }
 
-    host_config.extend(init.map(|init| ("Init".to_owned(), init.into())));
+    // An explicit `false` is kept here, because the engine's default may be `true`.
+    if let Some(init) = *init {
+        host_config.insert("Init".to_owned(), init.into());
+    }
     if *log != LogDriver::default() {
-        host_config
-            .insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
+        let log_config = json!({"Type": log.name, "Config": log.options});
+        host_config.insert("LogConfig".to_owned(), log_config);
     }
 
     let exposed = ports.iter().map(|port| (port_key(*port), json!({}))).collect::<Map<_, _>>();

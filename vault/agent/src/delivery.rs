@@ -20,6 +20,7 @@ use coffer_runner::supervisor::FILES;
 use coffer_runner::supervisor::client::SupervisorClient;
 
 use crate::opens::tasks::{NodeOpens, Observer, TaskOpens};
+use crate::task_files::FileOwner;
 
 /// The maximum number of dedicated file systems per node. Each one has its own threads.
 const DEDICATED_MAX: usize = 200;
@@ -99,7 +100,7 @@ pub(super) struct TaskIdentity {
     pub task: TaskId,
     pub service: Option<ServiceId>,
     /// The user and group that the task runs as.
-    pub user: (u32, u32),
+    pub user: FileOwner,
 }
 
 /// A directory of one task's secrets or configs. Dropping it removes the files.
@@ -232,7 +233,7 @@ impl Delivery {
             return Err(DeliveryError::TooMany);
         }
         let key = entropy::random();
-        let (uid, gid) = identity.user;
+        let FileOwner { uid, gid } = identity.user;
         let owner = ExclusiveOwner { id, uid, gid };
         let system = FileSystem::start(options(key, Some(owner), &self.context))?;
         system.publish(id, files)?;
@@ -405,9 +406,11 @@ impl DeliveredDirectory {
 impl Drop for DeliveredDirectory {
     /// Removes the task's files, even if a process still holds a descriptor.
     fn drop(&mut self) {
+        // The next daemon must still find the files of a task that this one never adopted.
         if !self.is_ours {
             return;
         }
+
         if let Some((_, id)) = self.system() {
             self.context.task_opens.forget(id);
         }

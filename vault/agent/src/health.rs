@@ -77,7 +77,8 @@ async fn run_checks(
 
         let timeout = Duration::from_nanos(health.timeout_ns);
         let Ok(outcome) = prober.probe(timeout).await else { return };
-        if outcome != ProbeOutcome::Exited(0)
+        let has_passed = outcome == ProbeOutcome::Exited(0);
+        if !has_passed
             && let Some(engine) = &engine
             && engine.ping().await.is_err()
         {
@@ -85,21 +86,17 @@ async fn run_checks(
             continue;
         }
 
-        match checks.record(&health, outcome == ProbeOutcome::Exited(0), elapsed_ns()) {
+        match checks.record(&health, has_passed, elapsed_ns()) {
             Verdict::Unsure => {}
             Verdict::Healthy => {
+                // Each notification makes the task save and report its state, so skip repeats.
                 sender.send_if_modified(|state| {
-                    let has_changed = *state != HealthState::Healthy;
-                    *state = HealthState::Healthy;
-                    has_changed
+                    std::mem::replace(state, HealthState::Healthy) != HealthState::Healthy
                 });
             }
             Verdict::Unhealthy => {
-                let reason = format!(
-                    "task: unhealthy: {} {}",
-                    describe_failures(health.retries),
-                    describe_outcome(outcome)
-                );
+                let failures = describe_failures(health.retries);
+                let reason = format!("task: unhealthy: {failures} {}", describe_outcome(outcome));
                 sender.send_replace(HealthState::Unhealthy(reason));
                 return;
             }

@@ -96,6 +96,8 @@ struct Agent {
     works: watch::Sender<Arc<Work>>,
     setup: Arc<AgentSetup>,
     reports: Reports,
+    /// The job that reports which versions the tasks have opened.
+    open_reports: JoinSet<()>,
     certificates: Arc<CertificateClient>,
     /// The channel for sending instructions to each running task.
     running: BTreeMap<TaskId, watch::Sender<TaskCommand>>,
@@ -122,51 +124,18 @@ async fn serve(
     inherited: Vec<HandedOverTask>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let node = TemplateNode { node_id: node_id.to_string(), hostname: coffer_os::hostname() };
-    let mut volume_watcher = Box::pin(volumes::watch(
-        setup.volumes.clone(),
-        roles.clone(),
-        setup.delivery.is_in_memory(),
-    ));
-    let containers = setup.engine.clone().map(|engine| {
-        containers::clear_staging_dirs(&setup.run_dir);
-        Containers::start(
-            engine,
-            node.node_id.clone(),
-            setup.network_pool,
-            inherited.iter().map(|task| task.id),
-        )
-    });
-
+    // These two never return, and keep their state across role changes.
+    let tasks_unaudited = setup.delivery.is_in_memory();
+    let mut volume_watcher =
+        Box::pin(volumes::watch(setup.volumes.clone(), roles.clone(), tasks_unaudited));
     let mut certificate_reports = Box::pin(certificates.forward_reports());
-    let mut open_reports = JoinSet::new();
-    open_reports.spawn(Arc::clone(setup.delivery.task_opens()).forward(roles.clone()));
-    let mut agent = Agent {
-        certificates: Arc::clone(&certificates),
-        works: watch::Sender::new(Arc::default()),
-        reports: Reports::start(roles.clone()),
-        node,
-        containers,
-        setup: Arc::new(setup),
-        running: BTreeMap::new(),
-        started: BTreeSet::new(),
-        copies: BTreeMap::new(),
-        users: run::Users::default(),
-        inherited: BTreeMap::new(),
-        is_confirmed: false,
-    };
+    let mut agent = Agent::new(node_id, &roles, Arc::clone(&certificates), setup, inherited);
 
-    for task in inherited {
-        // Reserve the task's user ID before it can be assigned to a new task.
-        let user_lease = agent.users.reserve(task.record.uid);
-        agent.inherited.insert(task.id, (task, user_lease));
-    }
-
-    let mut is_first = true;
+    let mut is_first_role = true;
     loop {
         let role = roles.borrow_and_update().clone();
         tokio::select! {
-            () = agent.follow_role(role, is_first) => {}
+            () = agent.follow_role(role, is_first_role) => {}
             () = &mut volume_watcher => {}
             () = &mut certificate_reports => {}
             changed = roles.changed() => if changed.is_err() { break },
@@ -176,20 +145,66 @@ async fn serve(
         // Drop the previous assignments, because they may hold a reference to a manager that needs
         // to shut down and close its files.
         agent.works.send_replace(Arc::default());
-        is_first = false;
+        is_first_role = false;
     }
 
     drop(certificate_reports);
-    open_reports.shutdown().await;
+    agent.open_reports.shutdown().await;
     agent.stop_all().await;
 }
 
 impl Agent {
+    /// Creates an agent that runs no tasks yet, and starts its background jobs.
+    fn new(
+        node_id: NodeId,
+        roles: &RoleReceiver,
+        certificates: Arc<CertificateClient>,
+        setup: AgentSetup,
+        inherited_tasks: Vec<HandedOverTask>,
+    ) -> Self {
+        let node = TemplateNode { node_id: node_id.to_string(), hostname: coffer_os::hostname() };
+
+        let mut containers = None;
+        if let Some(engine) = setup.engine.clone() {
+            containers::clear_staging_dirs(&setup.run_dir);
+            let ids = inherited_tasks.iter().map(|task| task.id);
+            containers =
+                Some(Containers::start(engine, node.node_id.clone(), setup.network_pool, ids));
+        }
+
+        let mut open_reports = JoinSet::new();
+        open_reports.spawn(Arc::clone(setup.delivery.task_opens()).forward(roles.clone()));
+
+        let users = run::Users::default();
+        let mut inherited = BTreeMap::new();
+        for task in inherited_tasks {
+            // Reserve the task's user ID before it can be assigned to a new task.
+            let user_lease = users.reserve(task.record.uid);
+            inherited.insert(task.id, (task, user_lease));
+        }
+
+        Self {
+            works: watch::Sender::new(Arc::default()),
+            setup: Arc::new(setup),
+            reports: Reports::start(roles.clone()),
+            open_reports,
+            certificates,
+            running: BTreeMap::new(),
+            started: BTreeSet::new(),
+            copies: BTreeMap::new(),
+            users,
+            inherited,
+            is_confirmed: false,
+            node,
+            containers,
+        }
+    }
+
     /// Keeps the running tasks in line with the assignments from one role handle. Never returns. If
     /// there is no handle, tasks keep running with their current values.
-    async fn follow_role(&mut self, role: Option<RoleHandle>, is_first: bool) {
+    async fn follow_role(&mut self, role: Option<RoleHandle>, is_first_role: bool) {
         let Some(role) = role else { return std::future::pending().await };
-        if !is_first {
+        if !is_first_role {
             // Right after a role change, the new handle has no assignments yet or is replaying old
             // ones. Following them would stop the running tasks.
             role.wait_until_synced().await;

@@ -72,20 +72,28 @@ impl FileSet<'_> {
     /// Describes a file. A certificate's key and roots are not tracked, because a client that reads
     /// only the roots does not need a renewal.
     pub(crate) fn track(&self, file: &File) -> Option<TrackedFile> {
-        let mut key = file_key(&file.object, file.name.as_str());
+        // A certificate has no object ID, so its files use their service's.
+        let is_certificate = self.service.is_some_and(|service| service.as_str() == file.object);
+
         let mut versions = BTreeSet::new();
-        if self.service.is_some_and(|service| service.as_str() == file.object) {
+        let key;
+        if is_certificate {
+            // Both files contain the same certificate, so they share the key of their directory.
             let (directory, "cert.pem" | "both.pem") = file.name.as_str().rsplit_once('/')? else {
                 return None;
             };
+            key = file_key(&file.object, directory);
+
             let chain = self.find(&file.object, &format!("{directory}/cert.pem"))?;
             let serial = Summary::from_pem(str::from_utf8(chain.content.expose()).ok()?)?.serial?;
             versions.insert(HeldVersion::of_certificate(directory, serial));
-            key = file_key(&file.object, directory);
         } else {
+            key = file_key(&file.object, file.name.as_str());
+
+            // Whoever opens a template also gets the files that it includes.
             let inputs = self.inputs.get(&key).into_iter().flatten();
-            let inputs = inputs.filter_map(|(object, name)| self.find(object, name));
-            versions.extend(inputs.chain([file]).filter_map(|file| self.version_of(file)));
+            let included = inputs.filter_map(|(object, name)| self.find(object, name));
+            versions.extend(included.chain([file]).filter_map(|file| self.version_of(file)));
         }
 
         Some(TrackedFile {

@@ -45,16 +45,18 @@ pub(super) async fn authorize(
     (repository, tag): &(String, String),
     credential: Option<&Credential>,
 ) -> Result<(), ImageError> {
+    // Without the directory, no image on this node is private.
     if credential.is_none() && !dir.exists() {
         return Ok(());
     }
 
+    // A marker file records that the registry accepted this secret, or this name without one.
     let name = format!("{repository}:{tag}");
-    let proof = match credential {
+    let marker = match credential {
         Some(credential) => credential.secret.to_string(),
         None => encode_url(digest(&SHA256, name.as_bytes()).as_ref()),
     };
-    let is_allowed = |id: &str| !dir.join(id).exists() || dir.join(id).join(&proof).exists();
+    let is_allowed = |id: &str| !dir.join(id).exists() || dir.join(id).join(&marker).exists();
     if engine.image_id(repository, tag).await?.is_some_and(|id| is_allowed(&id)) {
         return Ok(());
     }
@@ -64,7 +66,8 @@ pub(super) async fn authorize(
         engine.pull(repository, tag, header).await?;
         let id = engine.image_id(repository, tag).await?.ok_or(LocalError::Missing("the image"))?;
         // An engine may serve a pull by digest from its cache, without asking the registry.
-        if tag.contains(':') && !is_allowed(&id) {
+        let is_digest = tag.contains(':');
+        if is_digest && !is_allowed(&id) {
             engine.fetch_manifest(repository, tag, header).await?;
         }
         Ok(dir.join(id))
@@ -74,10 +77,11 @@ pub(super) async fn authorize(
         Err(_) => return Err(ImageError::Timeout(name)),
     };
 
+    // A public image needs a marker only if another task has pulled it with a credential.
     if credential.is_none() && !image_dir.exists() {
         return Ok(());
     }
     fs::create_dir_all(&image_dir)?;
-    File::create(image_dir.join(proof))?;
+    File::create(image_dir.join(marker))?;
     Ok(File::open(dir)?.sync_all()?)
 }

@@ -14,7 +14,7 @@ use coffer_os::clock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
-use super::opens::tasks::NodeOpens;
+use super::opens::tasks::{Flushed, NodeOpens};
 use super::work::{self, Work};
 use super::worker::Worker;
 
@@ -240,6 +240,7 @@ fn status(state: TaskState, error: &str, exit_code: Option<i32>) -> TaskStatus {
     TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code, container: None }
 }
 
+/// Sends the queued reports in order, until the agent has dropped all its handles.
 async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<QueueMessage>) {
     let mut pending = Vec::new();
     while receiver.recv_many(&mut pending, TASK_CHANGES_MAX).await > 0 {
@@ -254,15 +255,16 @@ async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<
             }
         }
 
+        // The opens go first, or a version that a task has just opened would look unused.
         while let Some(opens) = &awaited_opens
-            && opens.flush(&mut roles).await.is_none()
+            && opens.flush(&mut roles).await == Flushed::Failed
             && !receiver.is_closed()
         {
             sleep(RETRY).await;
         }
 
-        for reports in split_batches(reports) {
-            send_with_retry(&mut roles, reports, || receiver.is_closed()).await;
+        for batch in split_batches(reports) {
+            send_with_retry(&mut roles, batch, || receiver.is_closed()).await;
         }
         for done in flushes {
             done.send(()).ok();

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::AgentSetup;
 use super::attach::Client;
 use super::budget::Charge;
-use super::certificates::{CertificateClient, Notifier, Renewer, RenewerHandle};
+use super::certificates::{CertificateClient, Notifier, Renewer, RenewerHandle, Update};
 use super::containers::Containers;
 use super::handed_over_task::{self, HandedOverTask, SavedBackend, SavedTaskRecord};
 use super::health::{self, HealthState};
@@ -31,7 +31,7 @@ use super::task_files::DeliveredFiles;
 use super::task_start::RunError;
 use super::task_versions::TaskVersions;
 use super::templates::TemplateNode;
-use super::work::Work;
+use super::work::{self, Work};
 
 /// The first dynamic user ID. No distribution assigns this range to people, services or containers.
 const USERS_FIRST: u32 = coffer_core::limits::TASK_USERS_FIRST;
@@ -159,6 +159,37 @@ pub(super) struct StartedTask {
     pub client: Option<Client>,
 }
 
+/// The parts of a running task that are saved with the supervisor along with its versions.
+pub(super) struct TaskResources {
+    pub delivered: DeliveredFiles,
+    init_pid: u32,
+    /// `None` if the task does not outlive this daemon, and so is never saved.
+    task_fds: Option<TaskDescriptors>,
+}
+
+/// The main loop of a running task.
+struct Supervision<'a> {
+    job: &'a Job,
+    resources: &'a TaskResources,
+    versions: &'a mut TaskVersions,
+    renewals: &'a mut RenewerHandle,
+    commands: &'a mut watch::Receiver<TaskCommand>,
+    stop_handle: StopHandle,
+    last_command: TaskCommand,
+    /// When a removed task that is still stopping loses its files.
+    revoke_at: Option<Instant>,
+}
+
+impl StartedTask {
+    pub(super) fn new(
+        delivered: DeliveredFiles,
+        running: RunningTask,
+        task_fds: Option<TaskDescriptors>,
+    ) -> Self {
+        Self { delivered, running, task_fds, image_health: None, container: None, client: None }
+    }
+}
+
 impl Job {
     /// Runs the task until it exits. The agent considers it running for as long as `commands` is
     /// open.
@@ -189,6 +220,7 @@ impl Job {
         self.supervise(started, versions, renewals, works, commands).await;
     }
 
+    /// Keeps a started task up to date until it exits, and then reports its final state.
     async fn supervise(
         self,
         StartedTask { delivered, mut running, task_fds, client, .. }: StartedTask,
@@ -197,90 +229,38 @@ impl Job {
         mut works: watch::Receiver<Arc<Work>>,
         mut commands: watch::Receiver<TaskCommand>,
     ) {
-        let id = self.task;
-        let init_pid = running.init_pid();
-        let opens = Arc::clone(&versions.opens);
-        opens.set_init(init_pid, &self.spec);
-        let mut save_opens_at = Instant::now();
+        let resources = TaskResources { delivered, init_pid: running.init_pid(), task_fds };
 
+        // Set this before the health checks start, so that their opens are not the program's.
+        versions.opens.set_init(resources.init_pid, &self.spec);
         let mut health = self.watch_health(&running, &mut versions);
-        self.save_state(&versions, &delivered, init_pid, task_fds.as_ref());
+        self.save_state(&versions, &resources);
         self.report(&versions);
         let outputs = self.copy_streams(&mut running, client, commands.clone());
 
-        let stop = running.stop_handle();
-        let mut last_command = TaskCommand::Run;
-        let mut revoke_at = None;
-        if versions.unhealthy.is_some() {
-            // The previous daemon may have exited before it could stop the task.
-            self.stop(&stop, self.spec.stop.grace_ns).await;
-        }
-
-        let exit = loop {
-            let save = |versions: &TaskVersions| {
-                self.save_state(versions, &delivered, init_pid, task_fds.as_ref());
-            };
-            tokio::select! {
-                exit = running.wait() => break exit,
-                () = opens.changed(save_opens_at) => {
-                    save(&versions);
-                    save_opens_at = Instant::now() + SAVE_OPENS_EVERY;
-                }
-                work = self.next_change(&mut works, &versions), if last_command < TaskCommand::Revoke => {
-                    let signal = tokio::select! {
-                        biased;
-                        signal = self.redeliver(work, &delivered, &mut versions, save) => signal,
-                        // Keep handling stop requests while the task's templates are waiting to be
-                        // rendered.
-                        _ = next_order(&mut commands, last_command) => None,
-                    };
-                    if let Some(signal) = signal {
-                        stop.signal(signal.number().into()).await.ok();
-                    }
-                }
-                Some(update) = renewals.updates.recv(), if last_command == TaskCommand::Run => tokio::select! {
-                    biased;
-                    _ = next_order(&mut commands, last_command) => {}
-                    () = self.update_certificates(update, &delivered, &mut versions, save) => {}
-                },
-                () = sleep_until(revoke_at.unwrap_or_else(Instant::now)), if revoke_at.is_some() => {
-                    revoke_at = None;
-                    self.revoke(&delivered, &mut versions);
-                    save(&versions);
-                }
-                state = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
-                    if self.set_health(state, &mut versions, save) && last_command == TaskCommand::Run {
-                        tracing::info!(task = %id, reason = versions.unhealthy, "stopping an unhealthy task");
-                        renewals.stop();
-                        self.stop(&stop, self.spec.stop.grace_ns).await;
-                    }
-                }
-                order = next_order(&mut commands, last_command), if last_command < TaskCommand::Kill => {
-                    renewals.stop();
-                    if order == TaskCommand::Revoke {
-                        revoke_at = Some(Instant::now() + REVOKE_AFTER);
-                    }
-                    // Do not signal again, because many programs treat a second signal as a request
-                    // to abort.
-                    let was_signaled = last_command == TaskCommand::Stop && order == TaskCommand::Revoke;
-                    last_command = order;
-                    if !was_signaled {
-                        self.stop(&stop, order.grace_ns(self.spec.stop)).await;
-                    }
-                }
-            }
+        let mut supervision = Supervision {
+            job: &self,
+            resources: &resources,
+            versions: &mut versions,
+            renewals: &mut renewals,
+            commands: &mut commands,
+            stop_handle: running.stop_handle(),
+            last_command: TaskCommand::Run,
+            revoke_at: None,
         };
+        let exit = supervision.run(&mut running, &mut works, &mut health).await;
+        let last_command = supervision.last_command;
 
+        // Collect the last output and remove the files before anyone learns of the exit.
         outputs.await;
-        drop((renewals, delivered));
-        self.setup.logs.end(id, self.setup.budget.finished_task_reserve());
-        self.report_end(
-            &exit,
-            last_command > TaskCommand::Run,
-            versions.unhealthy,
-            task_fds.is_some(),
-        )
-        .await;
+        drop(renewals);
+        drop(resources.delivered);
+        self.setup.logs.end(self.task, self.setup.budget.finished_task_reserve());
+
+        self.report_exit(&exit, last_command, versions.unhealthy);
+        if resources.task_fds.is_some() {
+            self.forget_saved_state().await;
+        }
     }
 
     /// Starts copying the task's output to its client or its log, and returns a future for the end.
@@ -297,12 +277,12 @@ impl Job {
         // A client that does not read must not keep the cluster from stopping the task.
         let stop = self.spec.stop;
         let cutoff = async move {
-            let mut order = next_order(&mut commands, TaskCommand::Run).await;
+            let mut command = next_command(&mut commands, TaskCommand::Run).await;
             loop {
-                let delay = Duration::from_nanos(order.grace_ns(stop)).saturating_add(DRAIN_MAX);
+                let delay = Duration::from_nanos(command.grace_ns(stop)).saturating_add(DRAIN_MAX);
                 tokio::select! {
                     () = sleep(delay) => return,
-                    next = next_order(&mut commands, order) => order = next,
+                    next = next_command(&mut commands, command) => command = next,
                 }
             }
         };
@@ -311,29 +291,25 @@ impl Job {
         tokio::spawn(client.serve(running, grace, cutoff)).map(drop).boxed()
     }
 
-    /// Reports how the task exited. `is_saved` is set if the supervisor has a record of it.
-    async fn report_end(
-        &self,
-        exit: &TaskExit,
-        is_stopped: bool,
-        unhealthy: Option<String>,
-        is_saved: bool,
-    ) {
-        let id = self.task;
-        let (state, error, code) = match (final_status(exit, is_stopped), unhealthy) {
-            ((_, _, code), Some(reason)) if !is_stopped => (TaskState::Failed, reason, code),
-            (status, _) => status,
+    /// Reports the task's final state. A task that was told to stop has not failed, however it
+    /// exited.
+    fn report_exit(&self, exit: &TaskExit, last_command: TaskCommand, unhealthy: Option<String>) {
+        let (state, error) = match unhealthy.or_else(|| describe_failure(exit)) {
+            _ if last_command > TaskCommand::Run => (TaskState::Shutdown, String::new()),
+            Some(failure) => (TaskState::Failed, failure),
+            None => (TaskState::Complete, String::new()),
         };
-        self.reports.report_ended(id, state, &error, code);
-        if is_saved {
-            // Keep the record until the exit is reported, so that the next daemon knows that the
-            // task ran.
-            let supervisor = self.setup.supervisor.clone();
-            let reports = self.reports.clone();
-            if reports.flush().await {
-                return handed_over_task::forget(&supervisor, id);
-            }
-            tokio::spawn(forget_once_reported(supervisor, reports, id));
+        self.reports.report_ended(self.task, state, &error, exit_code(exit));
+    }
+
+    /// Removes the supervisor's record once the exit has been reported. Until then, the next daemon
+    /// needs it to know that the task ran.
+    async fn forget_saved_state(&self) {
+        let supervisor = self.setup.supervisor.clone();
+        if self.reports.flush().await {
+            handed_over_task::forget(&supervisor, self.task);
+        } else {
+            tokio::spawn(forget_once_reported(supervisor, self.reports.clone(), self.task));
         }
     }
 
@@ -346,46 +322,42 @@ impl Job {
         works: &watch::Receiver<Arc<Work>>,
         commands: &mut watch::Receiver<TaskCommand>,
     ) -> Option<StartedTask> {
-        let id = self.task;
-        let is_inherited = matches!(origin, TaskOrigin::Held(_));
-        let started = match origin {
+        let result = match origin {
             TaskOrigin::New(work) => {
-                let Some(started) =
-                    self.start_unless_stopped(work, versions, renewer, works, commands).await
-                else {
-                    self.reports.report_ended(id, TaskState::Shutdown, "", None);
-                    return None;
-                };
-                started
+                self.start_unless_stopped(work, versions, renewer, works, commands).await
             }
-            // A task that cannot be adopted stops when its last descriptor is closed.
-            TaskOrigin::Held(inherited) => self
-                .adopt(*inherited, versions)
-                .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
-        };
-
-        let error = match started {
-            Ok(started) => {
-                if is_inherited {
+            TaskOrigin::Held(inherited) => {
+                let adopted = self.adopt(*inherited, versions);
+                if adopted.is_ok() {
                     self.charge_inherited(versions).await;
+                } else {
+                    // The task stops when the supervisor closes its last descriptor.
+                    handed_over_task::forget(&self.setup.supervisor, self.task);
                 }
-                return Some(started);
+                adopted.map(Some)
             }
-            Err(error) => error,
         };
 
-        let code = match &error {
-            RunError::Launch(launch) => Some(launch.exit_code()),
-            _ => None,
-        };
-        let reason = coffer_os::error_chain::chain(&error);
-        tracing::info!(task = %id, reason, "task failed to start");
-        self.reports.report_ended(id, TaskState::Rejected, &reason, code);
+        match result {
+            Ok(Some(started)) => return Some(started),
+            Ok(None) => self.reports.report_ended(self.task, TaskState::Shutdown, "", None),
+            Err(error) => self.report_failed_start(&error),
+        }
         None
     }
 
-    /// Starts the task, unless it is stopped while it waits for certificates, templates or an
-    /// image.
+    fn report_failed_start(&self, error: &RunError) {
+        let code = match error {
+            RunError::Launch(launch) => Some(launch.exit_code()),
+            _ => None,
+        };
+        let reason = coffer_os::error_chain::chain(error);
+        tracing::info!(task = %self.task, reason, "task failed to start");
+        self.reports.report_ended(self.task, TaskState::Rejected, &reason, code);
+    }
+
+    /// Starts the task. Returns `None` if it is stopped while it waits for its client,
+    /// certificates, templates or image.
     async fn start_unless_stopped(
         &self,
         work: Arc<Work>,
@@ -393,44 +365,44 @@ impl Job {
         renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
         commands: &mut watch::Receiver<TaskCommand>,
-    ) -> Option<Result<StartedTask, RunError>> {
+    ) -> Result<Option<StartedTask>, RunError> {
+        // A task of `coffer run` starts only once its client has connected.
         let mut client = None;
         if self.spec.client_digest.is_some() {
-            client = tokio::select! {
-                client = self.setup.offers.wait_for_client(self.task) => client,
-                _ = next_order(commands, TaskCommand::Run) => return None,
+            let connected = tokio::select! {
+                connected = self.setup.offers.wait_for_client(self.task) => connected,
+                _ = next_command(commands, TaskCommand::Run) => return Ok(None),
             };
-            if client.is_none() {
-                return Some(Err(RunError::NoClient));
-            }
+            client = Some(connected.ok_or(RunError::NoClient)?);
         }
 
+        let mut permit = None;
         let preparing = async {
-            let work = match self.fetch_certificates(work, versions, renewer, works.clone()).await {
-                Ok(work) => work,
-                Err(error) => return (None, Err(error)),
-            };
-            let permit = self.charge.acquire_start_permit().await;
-            (permit, self.prepare(latest_work(works, self.task, work), versions).await)
+            let work = self.fetch_certificates(work, versions, renewer, works.clone()).await?;
+            permit = self.charge.acquire_start_permit().await;
+            self.prepare(latest_work(works, self.task, work), versions).await
         };
-        let (permit, prepared) = tokio::select! {
+        let prepared = tokio::select! {
             biased;
-            _ = next_order(commands, TaskCommand::Run) => return None,
-            Some(()) = OptionFuture::from(client.as_ref().map(Client::gone)) => return None,
+            _ = next_command(commands, TaskCommand::Run) => return Ok(None),
+            Some(()) = OptionFuture::from(client.as_ref().map(Client::gone)) => return Ok(None),
             prepared = preparing => prepared,
         };
 
-        let starting =
-            async { Ok(StartedTask { client, ..self.start(prepared?, versions, works).await? }) };
+        let starting = async {
+            let started = self.start(prepared?, versions, works).await?;
+            Ok(Some(StartedTask { client, ..started }))
+        };
         if self.spec.image.is_none() {
-            return Some(starting.await);
+            return starting.await;
         }
-        // Release the start permit, because pulling the image may take an hour.
+
+        // Pulling the image may take an hour, so release the permit and allow a stop meanwhile.
         drop(permit);
         self.reports.report_preparing(self.task);
         tokio::select! {
-            result = starting => Some(result),
-            _ = next_order(commands, TaskCommand::Run) => None,
+            result = starting => result,
+            _ = next_command(commands, TaskCommand::Run) => Ok(None),
         }
     }
 
@@ -441,14 +413,8 @@ impl Job {
         works: &mut watch::Receiver<Arc<Work>>,
         versions: &TaskVersions,
     ) -> Arc<Work> {
-        let has_changed = |work: &Arc<Work>| {
-            work.assignments
-                .get(&self.task)
-                .is_some_and(|assignment| versions.is_changed_by(assignment))
-        };
-        let Ok(work) = works.wait_for(has_changed).await.map(|work| Arc::clone(&work)) else {
-            return std::future::pending().await;
-        };
+        let has_changed = |assignment: &Assignment| versions.is_changed_by(assignment);
+        let work = work::wait_for(works, self.task, has_changed).await;
         self.charge.wait_for_turn().await;
         latest_work(works, self.task, work)
     }
@@ -464,31 +430,6 @@ impl Job {
             health::watch(self.spec.health.clone(), running.prober(), engine, versions.is_healthy);
         versions.is_healthy = *health.borrow_and_update() == HealthState::Healthy;
         health
-    }
-
-    /// Records a change in the task's health. Returns whether the task has become unhealthy.
-    fn set_health(
-        &self,
-        state: HealthState,
-        versions: &mut TaskVersions,
-        save: impl Fn(&TaskVersions),
-    ) -> bool {
-        let reason = if let HealthState::Unhealthy(reason) = state { Some(reason) } else { None };
-        (versions.is_healthy, versions.unhealthy) = (reason.is_none(), reason);
-        // Save the health state first, or the next daemon would misreport why the task exited.
-        save(versions);
-        if versions.is_healthy {
-            self.report(versions);
-        }
-        !versions.is_healthy
-    }
-
-    /// Sends the stop signal to the task's command.
-    async fn stop(&self, stop: &StopHandle, grace_ns: u64) {
-        let signal = self.spec.stop.signal.number().into();
-        if let Err(error) = stop.stop(signal, Duration::from_nanos(grace_ns)).await {
-            tracing::debug!(task = %self.task, %error, "task exited before it could be stopped");
-        }
     }
 
     /// Reports that the task is running, and which versions it holds.
@@ -514,30 +455,19 @@ impl Job {
         // The previous daemon's log was in its memory.
         self.setup.logs.push(self.task, Stream::Stdout, format!("{GAP}\n").as_bytes());
         tracing::info!(task = %self.task, "adopted a running task from the previous daemon");
-        Ok(StartedTask {
-            delivered,
-            running,
-            task_fds: Some(task_fds),
-            image_health: None,
-            container: None,
-            client: None,
-        })
+        Ok(StartedTask::new(delivered, running, Some(task_fds)))
     }
 
-    /// Saves the task's current state with the supervisor.
-    fn save_state(
-        &self,
-        versions: &TaskVersions,
-        delivered: &DeliveredFiles,
-        init_pid: u32,
-        task_fds: Option<&TaskDescriptors>,
-    ) {
-        let Some(task_fds) = task_fds else { return };
-        let directories = [Some(&delivered.secrets), delivered.configs.as_ref()];
-        let is_in_memory = directories
-            .into_iter()
-            .flatten()
-            .all(|files| SavedBackend::of(files) == SavedBackend::Memory);
+    /// Saves the task's current state with the supervisor, so that the next daemon can adopt it.
+    pub(super) fn save_state(&self, versions: &TaskVersions, resources: &TaskResources) {
+        let TaskResources { delivered, init_pid, task_fds: Some(task_fds) } = resources else {
+            return;
+        };
+
+        let secrets = SavedBackend::of(&delivered.secrets);
+        let configs = delivered.configs.as_ref().map(SavedBackend::of);
+        let is_in_memory = secrets == SavedBackend::Memory
+            && configs.is_none_or(|backend| backend == SavedBackend::Memory);
 
         let mut versions = versions.clone();
         if is_in_memory {
@@ -548,19 +478,133 @@ impl Job {
 
         let record = SavedTaskRecord {
             spec: Arc::clone(&self.spec),
-            init_pid,
+            init_pid: *init_pid,
             uid: self.user_lease.uid,
             versions,
             facts: self.facts.clone(),
             node: self.node.clone(),
-            secrets: SavedBackend::of(&delivered.secrets),
-            configs: delivered.configs.as_ref().map(SavedBackend::of),
+            secrets,
+            configs,
         };
 
         if let Err(error) = record.save(&self.setup.supervisor, self.task, task_fds, delivered) {
             tracing::warn!(task = %self.task, %error, "cannot save the task with the supervisor; it will stop when this daemon exits");
             // Remove the previous record, or the next daemon would restore old secrets from it.
             handed_over_task::forget(&self.setup.supervisor, self.task);
+        }
+    }
+}
+
+impl Supervision<'_> {
+    /// Handles changes and commands until the task exits.
+    async fn run(
+        &mut self,
+        running: &mut RunningTask,
+        works: &mut watch::Receiver<Arc<Work>>,
+        health: &mut watch::Receiver<HealthState>,
+    ) -> TaskExit {
+        if self.versions.unhealthy.is_some() {
+            // The previous daemon may have exited before it could stop the task.
+            self.stop(self.job.spec.stop.grace_ns).await;
+        }
+
+        let delivered = &self.resources.delivered;
+        let mut save_opens_at = Instant::now();
+        loop {
+            // A task that is stopping still gets new secrets, unless it was removed or the agent is
+            // ending. It gets no new certificates.
+            let follows_secrets = self.last_command < TaskCommand::Revoke;
+            let follows_certificates = self.last_command == TaskCommand::Run;
+            let follows_health = self.versions.unhealthy.is_none();
+            let follows_commands = self.last_command < TaskCommand::Kill;
+
+            tokio::select! {
+                exit = running.wait() => return exit,
+                () = self.versions.opens.changed(save_opens_at) => {
+                    self.job.save_state(self.versions, self.resources);
+                    save_opens_at = Instant::now() + SAVE_OPENS_EVERY;
+                }
+                work = self.job.next_change(works, self.versions), if follows_secrets => {
+                    self.update_secrets(work).await;
+                }
+                Some(update) = self.renewals.updates.recv(), if follows_certificates => {
+                    self.update_certificates(update).await;
+                }
+                Some(()) = OptionFuture::from(self.revoke_at.map(sleep_until)) => {
+                    self.revoke_at = None;
+                    self.job.revoke(delivered, self.versions);
+                    self.job.save_state(self.versions, self.resources);
+                }
+                state = next_condition(health, delivered), if follows_health => {
+                    self.handle_health(state).await;
+                }
+                command = next_command(self.commands, self.last_command), if follows_commands => {
+                    self.handle_command(command).await;
+                }
+            }
+        }
+    }
+
+    /// Delivers new versions and signals the task. A command interrupts this, because the task's
+    /// templates may wait a long time to be rendered.
+    async fn update_secrets(&mut self, work: Arc<Work>) {
+        let signal = tokio::select! {
+            biased;
+            signal = self.job.redeliver(work, self.resources, self.versions) => signal,
+            _ = next_command(self.commands, self.last_command) => None,
+        };
+        if let Some(signal) = signal {
+            self.stop_handle.signal(signal.number().into()).await.ok();
+        }
+    }
+
+    /// Delivers renewed certificates, unless a command arrives first.
+    async fn update_certificates(&mut self, update: Update) {
+        tokio::select! {
+            biased;
+            _ = next_command(self.commands, self.last_command) => {}
+            () = self.job.update_certificates(update, self.resources, self.versions) => {}
+        }
+    }
+
+    /// Records a change in the task's health, and stops the task if it has become unhealthy.
+    async fn handle_health(&mut self, state: HealthState) {
+        let reason = if let HealthState::Unhealthy(reason) = state { Some(reason) } else { None };
+        self.versions.is_healthy = reason.is_none();
+        self.versions.unhealthy = reason;
+
+        // Save the health state first, or the next daemon would misreport why the task exited.
+        self.job.save_state(self.versions, self.resources);
+        if self.versions.is_healthy {
+            self.job.report(self.versions);
+        } else if self.last_command == TaskCommand::Run {
+            let reason = self.versions.unhealthy.as_deref();
+            tracing::info!(task = %self.job.task, reason, "stopping an unhealthy task");
+            self.renewals.stop();
+            self.stop(self.job.spec.stop.grace_ns).await;
+        }
+    }
+
+    /// Carries out a command. Every command after `Run` stops the task.
+    async fn handle_command(&mut self, command: TaskCommand) {
+        self.renewals.stop();
+        if command == TaskCommand::Revoke {
+            self.revoke_at = Some(Instant::now() + REVOKE_AFTER);
+        }
+
+        // Do not signal again, because many programs treat a second signal as a request to abort.
+        let was_signaled = self.last_command == TaskCommand::Stop && command == TaskCommand::Revoke;
+        self.last_command = command;
+        if !was_signaled {
+            self.stop(command.grace_ns(self.job.spec.stop)).await;
+        }
+    }
+
+    /// Sends the stop signal to the task's command.
+    async fn stop(&self, grace_ns: u64) {
+        let signal = self.job.spec.stop.signal.number().into();
+        if let Err(error) = self.stop_handle.stop(signal, Duration::from_nanos(grace_ns)).await {
+            tracing::debug!(task = %self.job.task, %error, "task exited before it could be stopped");
         }
     }
 }
@@ -599,7 +643,7 @@ async fn next_condition(
 
 /// Waits for an instruction that takes precedence over `last_command`. Returns `TaskCommand::End` if
 /// the agent is gone.
-async fn next_order(
+async fn next_command(
     commands: &mut watch::Receiver<TaskCommand>,
     last_command: TaskCommand,
 ) -> TaskCommand {
@@ -639,29 +683,31 @@ async fn copy(logs: Logs, id: TaskId, stream: Stream, mut source: impl AsyncRead
     logs.finish(id, stream);
 }
 
-/// Converts a task's exit into Swarm's state, error message and exit code.
-pub(super) fn final_status(exit: &TaskExit, is_stopping: bool) -> (TaskState, String, Option<i32>) {
-    let (failure, code) = match exit {
-        TaskExit::Exited(0) => (None, Some(0)),
-        TaskExit::Exited(code) => (Some(format!("task: non-zero exit ({code})")), Some(*code)),
-        TaskExit::Signalled(signal) => {
-            (Some(format!("task: killed by signal {signal}")), Some(128 + signal))
-        }
-        TaskExit::OutOfMemory { is_at_own_limit } => {
-            let text = if *is_at_own_limit {
-                "task: out of memory: it reached its --limit-memory"
-            } else {
-                "task: out of memory: the node's tasks together reached cofferd's --tasks-memory, or the machine ran out of memory"
-            };
-            (Some(text.to_owned()), Some(137))
-        }
-        TaskExit::Lost(reason) => (Some(format!("task: lost: {reason}")), None),
-    };
-    match failure {
-        _ if is_stopping => (TaskState::Shutdown, String::new(), code),
-        None => (TaskState::Complete, String::new(), code),
-        Some(error) => (TaskState::Failed, error, code),
+/// Returns the exit code as a shell would report it, or `None` if it is unknown.
+pub(super) fn exit_code(exit: &TaskExit) -> Option<i32> {
+    match exit {
+        TaskExit::Exited(code) => Some(*code),
+        TaskExit::Signalled(signal) => Some(128 + signal),
+        // The kernel ends such a task with SIGKILL, which is signal 9.
+        TaskExit::OutOfMemory { .. } => Some(128 + 9),
+        TaskExit::Lost(_) => None,
     }
+}
+
+/// Returns the error message for a task's exit, or `None` if the task succeeded.
+pub(super) fn describe_failure(exit: &TaskExit) -> Option<String> {
+    Some(match exit {
+        TaskExit::Exited(0) => return None,
+        TaskExit::Exited(code) => format!("task: non-zero exit ({code})"),
+        TaskExit::Signalled(signal) => format!("task: killed by signal {signal}"),
+        TaskExit::OutOfMemory { is_at_own_limit: true } => {
+            "task: out of memory: it reached its --limit-memory".to_owned()
+        }
+        TaskExit::OutOfMemory { is_at_own_limit: false } => {
+            "task: out of memory: the node's tasks together reached cofferd's --tasks-memory, or the machine ran out of memory".to_owned()
+        }
+        TaskExit::Lost(reason) => format!("task: lost: {reason}"),
+    })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use coffer_os::error_chain::chain;
 use super::budget::{CERTIFICATE_HEADROOM_BYTES, files_cost, task_cost};
 use super::certificates::Update;
 use super::handed_over_task::SavedBackend;
-use super::run::Job;
+use super::run::{Job, TaskResources};
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_start::RunError;
 use super::task_versions::TaskVersions;
@@ -45,11 +45,8 @@ impl Job {
     ) -> Result<Files, RunError> {
         let files = self.render_files(versions).await?;
         self.charge.raise(cost + self.cost_of(&files))?;
-        versions.opens.set_files(
-            &files,
-            &self.spec,
-            self.facts.as_ref().map(|facts| facts.service),
-        );
+        let service = self.facts.as_ref().map(|facts| facts.service);
+        versions.opens.set_files(&files, &self.spec, service);
         Ok(files)
     }
 
@@ -111,21 +108,13 @@ impl Job {
 
     /// Records that the audit log may be missing opens of the task's versions.
     pub(super) fn record_audit_gap(&self, versions: &TaskVersions, reason: &str) {
-        if let Some(facts) = self.facts.as_deref() {
-            let mut held_versions = versions.held();
-            let object = facts.service.object();
-            held_versions.extend(
-                versions
-                    .certificates
-                    .iter()
-                    .map(|certificate| HeldVersion::new(object, certificate.current.version)),
-            );
-            self.setup.delivery.opens().record_gaps(
-                (self.task, facts.service),
-                &held_versions,
-                reason,
-            );
+        let Some(facts) = &self.facts else { return };
+
+        let mut held = versions.held();
+        for certificate in &versions.certificates {
+            held.push(HeldVersion::new(facts.service.object(), certificate.current.version));
         }
+        self.setup.delivery.opens().record_gaps((self.task, facts.service), &held, reason);
     }
 
     /// Atomically replaces the task's files after one of its secrets or configs was rotated.
@@ -133,16 +122,14 @@ impl Job {
     pub(super) async fn redeliver(
         &self,
         work: Arc<Work>,
-        delivered: &DeliveredFiles,
+        resources: &TaskResources,
         versions: &mut TaskVersions,
-        save: impl Fn(&TaskVersions),
     ) -> Option<Signal> {
-        let id = self.task;
         let assignment = work.assignments.get(&self.task)?;
-
         versions.renumber_lost(assignment, &work.values);
         let changes_files = versions.set_desired(assignment);
-        let signal = match self.spec.follow {
+
+        let mut signal = match self.spec.follow {
             Follow::Live(signal) if changes_files => signal,
             // The files do not need updating, but report anyway, because there may have been an
             // intermediate version that this node never received.
@@ -152,68 +139,70 @@ impl Job {
             }
         };
 
-        let cost = self.decrypt_versions(&work.values, versions);
-        // Drop `work` early. It may hold a reference to the manager, which must shut down if this
-        // node is demoted.
-        drop(work);
+        if let Err(error) = self.switch_secrets(work, resources, versions).await {
+            tracing::error!(task = %self.task, error, "cannot update the task's secrets; keeping the current ones");
+            // The supervisor may already have the new versions, so put the current ones back.
+            versions.drop_unused();
+            self.save_state(versions, resources);
+            signal = None;
+        }
 
-        let files = match cost {
-            Ok(cost) => self.build_files(cost + delivered.old_bytes(), versions).await,
-            Err(error) => Err(error),
-        };
-        let result = match files {
-            Ok(files) => {
-                let mut next = versions.clone();
-                next.mark_delivered();
-                // Save the new versions with the supervisor before publishing them. Otherwise the
-                // next daemon could restore the old versions.
-                save(&next);
-                delivered.replace(files).map(|()| next).map_err(|error| chain(&error))
-            }
-            Err(error) => Err(chain(&error)),
-        };
-
-        let signal_to_send = match result {
-            Ok(next) => {
-                *versions = next;
-                self.record_gap_if_unaudited(delivered, versions);
-                tracing::info!(task = %id, "the task's secrets changed");
-                signal
-            }
-            Err(error) => {
-                tracing::error!(task = %id, error, "cannot update the task's secrets; keeping the current ones");
-                versions.drop_unused();
-                save(versions);
-                None
-            }
-        };
-
+        // Report the opens first, or the old version would look unused although the program has
+        // just opened it.
         let node_opens = self.setup.delivery.task_opens();
         node_opens.check_soon();
-        // Otherwise the old version would look unused, although the program has just opened it.
         if versions.opens.has_unreported_first_open() {
             self.reports.wait_for_opens(node_opens);
         }
 
         self.report(versions);
-        signal_to_send
+        signal
+    }
+
+    /// Publishes the desired versions, and marks them as delivered if that succeeds.
+    async fn switch_secrets(
+        &self,
+        work: Arc<Work>,
+        resources: &TaskResources,
+        versions: &mut TaskVersions,
+    ) -> Result<(), String> {
+        let delivered = &resources.delivered;
+        let cost = self.decrypt_versions(&work.values, versions).map_err(|error| chain(&error))?;
+        // Drop `work` early. It may hold a reference to the manager, which must shut down if this
+        // node is demoted.
+        drop(work);
+
+        let cost = cost + delivered.old_bytes();
+        let files = self.build_files(cost, versions).await.map_err(|error| chain(&error))?;
+
+        // Save the new versions with the supervisor before publishing them. Otherwise the next
+        // daemon could restore the old versions.
+        let mut next = versions.clone();
+        next.mark_delivered();
+        self.save_state(&next, resources);
+        delivered.replace(files).map_err(|error| chain(&error))?;
+
+        *versions = next;
+        self.record_gap_if_unaudited(delivered, versions);
+        tracing::info!(task = %self.task, "the task's secrets changed");
+        Ok(())
     }
 
     /// Saves the new state of the task's certificates, and switches their files if they changed.
     pub(super) async fn update_certificates(
         &self,
         Update { certificates, changes_files, done }: Update,
-        delivered: &DeliveredFiles,
+        resources: &TaskResources,
         versions: &mut TaskVersions,
-        save: impl Fn(&TaskVersions),
     ) {
         let mut next = TaskVersions { certificates, ..versions.clone() };
         // A renewal must not deliver secret versions that the task does not follow.
         next.files.iter_mut().for_each(|file| file.desired = file.current);
         let outcome = if changes_files {
-            self.switch(&next, delivered, &save).await.inspect_err(|_| save(versions))
+            let outcome = self.switch_certificates(&next, resources).await;
+            outcome.inspect_err(|_| self.save_state(versions, resources))
         } else {
-            save(&next);
+            self.save_state(&next, resources);
             Ok(())
         };
         if outcome.is_ok() {
@@ -222,17 +211,17 @@ impl Job {
         done.send(outcome).ok();
     }
 
-    async fn switch(
+    async fn switch_certificates(
         &self,
         next: &TaskVersions,
-        delivered: &DeliveredFiles,
-        save: impl Fn(&TaskVersions),
+        resources: &TaskResources,
     ) -> Result<(), String> {
+        let delivered = &resources.delivered;
         self.charge.wait_for_turn().await;
         let cost = self.decrypted_cost(next) + delivered.old_bytes();
         let files = self.build_files(cost, next).await.map_err(|error| chain(&error))?;
         // Save first, or the next daemon could restore the old certificate.
-        save(next);
+        self.save_state(next, resources);
         delivered.secrets.replace(files.secrets).map_err(|error| chain(&error))?;
         self.record_gap_if_unaudited(delivered, next);
         tracing::info!(task = %self.task, "the task's certificates changed");

@@ -21,6 +21,17 @@ use super::templates::{GrantedValue, RenderedValue, Renderer};
 const SECRETS: &str = "/run/secrets";
 const CONFIGS: &str = "/run/configs";
 
+/// The user and group that own a file, unless its grant names others.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FileOwner {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl FileOwner {
+    pub(super) const ROOT: Self = Self { uid: 0, gid: 0 };
+}
+
 /// A task's files. The configs directory exists only if there are configs.
 #[derive(Clone)]
 pub(super) struct Files {
@@ -74,21 +85,23 @@ impl DeliveredFiles {
 }
 
 /// Returns the default owner of a task's files on nodes where each task has its own user.
-pub(super) fn owner(spec: &TaskSpec, leased_uid: u32) -> (u32, u32) {
-    if spec.image.is_some() {
+pub(super) fn owner(spec: &TaskSpec, leased_uid: u32) -> FileOwner {
+    match spec.user {
         // Use root, as Docker does, because only the image knows which user it runs as.
-        return (0, 0);
+        _ if spec.image.is_some() => FileOwner::ROOT,
+        Some(RunAs { uid, gid }) => FileOwner { uid, gid },
+        None => FileOwner { uid: leased_uid, gid: leased_uid },
     }
-    spec.user.map_or((leased_uid, leased_uid), |RunAs { uid, gid }| (uid, gid))
 }
 
 /// Builds a task's secrets and configs, using `select_version` to select the version of each.
 pub(super) fn build_files(
     renderer: &Renderer<'_>,
-    owner: (u32, u32),
+    owner: FileOwner,
     versions: &TaskVersions,
     select_version: impl Fn(&FileVersions) -> Option<u32>,
 ) -> Result<Files, RunError> {
+    // Look up all values first, because a template may include any of the others.
     let mut granted_values = Vec::new();
     let files = versions.files.iter().enumerate().filter(|(_, file)| file.grant.is_file());
     for (position, file) in files {
@@ -106,9 +119,11 @@ pub(super) fn build_files(
     for granted in &granted_values {
         let class = granted.grant.class;
         let name = granted.grant.name.to_string();
-        let rendered = renderer.render_value(class, granted.value, &granted_values);
-        let rendered = rendered.map_err(|source| RunError::Template { class, name, source })?;
+        let rendered = renderer
+            .render_value(class, granted.value, &granted_values)
+            .map_err(|source| RunError::Template { class, name, source })?;
 
+        // Note which files a template includes, because its reader holds their versions too.
         let mut included = Vec::new();
         for &position in &rendered.inputs {
             let grant = &versions.files[position].grant;
@@ -122,14 +137,15 @@ pub(super) fn build_files(
         if class.is_secret() { secrets.push(file) } else { configs.push(file) }
     }
 
-    Ok(Files { inputs, secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
+    let configs = if configs.is_empty() { None } else { Some(configs) };
+    Ok(Files { secrets, configs, inputs })
 }
 
 /// Builds the files of a task's certificates, given one set for each.
 pub(super) fn certificate_files<'a>(
     spec: &TaskSpec,
     facts: Option<&TaskMetadata>,
-    owner: (u32, u32),
+    owner: FileOwner,
     sets: impl Iterator<Item = &'a CertificateSet>,
 ) -> Result<Vec<File>, RunError> {
     let mut files = Vec::new();
@@ -172,13 +188,13 @@ pub(super) fn links(spec: &TaskSpec) -> Vec<(String, String)> {
 fn build_file(
     &GrantedValue { position, grant, version, .. }: &GrantedValue<'_>,
     RenderedValue { value, inputs_hash, .. }: RenderedValue,
-    (owner, group): (u32, u32),
+    owner: FileOwner,
 ) -> Result<File, RunError> {
     Ok(File {
         name: FileName::parse(&file_name(position, grant))
             .map_err(|source| RunError::Target(grant.target.to_string(), source))?,
-        uid: grant.uid.unwrap_or(owner),
-        gid: grant.gid.unwrap_or(group),
+        uid: grant.uid.unwrap_or(owner.uid),
+        gid: grant.gid.unwrap_or(owner.gid),
         mode: grant.mode,
         object: grant.object.to_string(),
         version: u64::from(version),

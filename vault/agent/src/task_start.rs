@@ -16,7 +16,7 @@ use coffer_fusefs::{AccessScope, FileNameError, PidNamespace};
 use coffer_manager::ValueError;
 use coffer_runner::{
     BridgeError, Container, ContainerSpec, LaunchError, LaunchSpec, LimitError, RunningTask,
-    SecretVariable, TaskMounts, TaskUser,
+    SecretVariable, TaskDescriptors, TaskMounts, TaskUser,
 };
 use tokio::sync::watch;
 
@@ -27,10 +27,10 @@ use super::delivery::{DeliveryError, ReplaceError, TaskIdentity};
 use super::image_credentials::{self, NoCredentials};
 use super::private_images::{self, Credential, ImageError};
 use super::run::{Job, StartedTask};
-use super::task_files::{DeliveredFiles, Files, links, owner};
+use super::task_files::{DeliveredFiles, FileOwner, Files, links, owner};
 use super::task_versions::TaskVersions;
 use super::templates::{RenderError, Renderer};
-use super::work::Work;
+use super::work::{self, Work};
 use super::{container_settings, health};
 
 /// An error that prevents a task from starting.
@@ -86,7 +86,7 @@ pub(super) enum RunError {
 
 /// A task whose templates have been rendered.
 pub(super) struct RenderedTask {
-    texts: RenderedSettings,
+    settings: RenderedSettings,
     files: Files,
     registry: Option<Credential>,
 }
@@ -135,11 +135,7 @@ impl Job {
         // Do not spend signatures on a task that cannot fit.
         self.charge.raise(task_cost(&self.spec, 0))?;
         versions.certificates = renewer.fetch_first(true, |_| None).await?;
-        let is_assigned = |work: &Arc<Work>| work.assignments.contains_key(&self.task);
-        let Ok(work) = works.wait_for(is_assigned).await.map(|work| Arc::clone(&work)) else {
-            return std::future::pending().await;
-        };
-        Ok(work)
+        Ok(work::wait_for(&mut works, self.task, |_| true).await)
     }
 
     /// Decrypts the task's values and renders its templates. This is cancel-safe.
@@ -159,69 +155,82 @@ impl Job {
         let settings = self.recipient().render(RenderedSettings::render).await?;
         let headroom = self.spec.certificates.len() * CERTIFICATE_HEADROOM_BYTES;
         let files = self.build_files(cost + headroom + settings.bytes(), versions).await?;
-        Ok(RenderedTask { texts: settings, files, registry })
+        Ok(RenderedTask { settings, files, registry })
     }
 
+    /// Delivers a prepared task's files, and starts its command or container.
     pub(super) async fn start(
         &self,
-        RenderedTask { texts: settings, files, registry }: RenderedTask,
+        RenderedTask { settings, files, registry }: RenderedTask,
         versions: &mut TaskVersions,
         works: &watch::Receiver<Arc<Work>>,
     ) -> Result<StartedTask, RunError> {
         let RenderedSettings { hostname, env, container } = settings;
+        let (delivered, mounts) = self.deliver(files, versions)?;
+
+        let Some((image, (name, options))) = self.spec.image.as_ref().zip(container) else {
+            let mut running = self.start_command(env, hostname, mounts, &delivered).await?;
+            let task_fds = self.descriptors_to_save(&mut running);
+            return Ok(StartedTask::new(delivered, running, task_fds));
+        };
+
+        let spec = self.container_spec(image, &options, name, env, hostname);
+        let container = self.create_container(&spec, registry, mounts, &delivered).await?;
+        let image_health = health::parse_image_check(container.health_check());
+
+        // Pulling the image may have taken an hour, so check for newer versions.
+        let work = Arc::clone(&works.borrow());
+        self.catch_up(work, &delivered, versions).await?;
+
+        let id = container.id().to_owned();
+        let mut running = self.start_container(container, &delivered).await?;
+        let status = ContainerStatus { ports: self.published_ports(&id, &options).await, id };
+        let task_fds = self.descriptors_to_save(&mut running);
+        let started = StartedTask::new(delivered, running, task_fds);
+        Ok(StartedTask { image_health, container: Some(status), ..started })
+    }
+
+    /// Publishes the task's files. Also returns the mounts to attach inside the task.
+    fn deliver(
+        &self,
+        files: Files,
+        versions: &mut TaskVersions,
+    ) -> Result<(DeliveredFiles, TaskMounts), DeliveryError> {
         let service = self.facts.as_ref().map(|facts| facts.service);
         let identity = TaskIdentity { task: self.task, service, user: self.owner() };
         let delivery = &self.setup.delivery;
         let method = self.spec.delivery;
-        let (secrets, mount) = delivery.deliver(method, files.secrets, identity)?;
+        let (secrets, secrets_mount) = delivery.deliver(method, files.secrets, identity)?;
+
         // Configs are not sensitive, so they do not need a private file system.
-        let method = if method == Delivery::Strict { Delivery::Shared } else { method };
-        let configs = files.configs.map(|files| delivery.deliver(method, files, identity));
-        let configs = configs.transpose()?;
-        let (configs, config_mount) = configs.unzip();
+        let config_method = if method == Delivery::Strict { Delivery::Shared } else { method };
+        let result = files.configs.map(|files| delivery.deliver(config_method, files, identity));
+        let (configs, configs_mount) = result.transpose()?.unzip();
+
         for directory in configs.iter().chain([&secrets]) {
             directory.track_opens(self.task, &versions.opens);
         }
         versions.mark_delivered();
-        let mounts = TaskMounts { secrets: mount, configs: config_mount };
-        let delivered = DeliveredFiles { secrets, configs };
-        let mut image_health = None;
-        let mut container_status = None;
-        let mut running = match self.spec.image.as_ref().zip(container) {
-            None => self.start_command(env, hostname, mounts, &delivered).await?,
-            Some((image, (name, options))) => {
-                let spec = self.container_spec(image, &options, name, env, hostname);
-                let container = self.create_container(&spec, registry, mounts, &delivered).await?;
-                image_health = health::parse_image_check(container.health_check());
-                // Pulling the image may have taken an hour, so check for newer versions.
-                let work = Arc::clone(&works.borrow());
-                self.catch_up(work, &delivered, versions).await?;
-                let id = container.id().to_owned();
-                let running = self.start_container(container, &delivered).await?;
-                container_status =
-                    Some(ContainerStatus { ports: self.published_ports(&id, &options).await, id });
-                running
-            }
-        };
 
-        // The client of `coffer run` cannot follow its task to the next daemon.
-        let outlives_daemon =
-            self.setup.supervisor.is_connected() && self.spec.client_digest.is_none();
-        let task_fds = outlives_daemon.then(|| running.descriptors()).transpose();
-        let task_fds = task_fds.unwrap_or_else(|error| {
-            tracing::warn!(task = %self.task, %error, "the task will stop when this daemon exits");
-            None
-        });
-        Ok(StartedTask {
-            delivered,
-            running,
-            task_fds,
-            image_health,
-            container: container_status,
-            client: None,
-        })
+        let mounts = TaskMounts { secrets: secrets_mount, configs: configs_mount };
+        Ok((DeliveredFiles { secrets, configs }, mounts))
     }
 
+    /// Returns the descriptors that keep the task running after this daemon, if it should and can.
+    fn descriptors_to_save(&self, running: &mut RunningTask) -> Option<TaskDescriptors> {
+        // The client of `coffer run` cannot follow its task to the next daemon.
+        if !self.setup.supervisor.is_connected() || self.spec.client_digest.is_some() {
+            return None;
+        }
+
+        let result = running.descriptors();
+        if let Err(error) = &result {
+            tracing::warn!(task = %self.task, %error, "the task will stop when this daemon exits");
+        }
+        result.ok()
+    }
+
+    /// Starts a task that has no image, as a process in namespaces of its own.
     async fn start_command(
         &self,
         env: Vec<String>,
@@ -230,6 +239,7 @@ impl Job {
         files: &DeliveredFiles,
     ) -> Result<RunningTask, RunError> {
         let TaskSpec { command, workdir, limits, .. } = self.spec.as_ref();
+        let confiner = self.setup.confiner.with_reserved_ports(&self.api_ports);
         let spec = LaunchSpec {
             command: command.clone(),
             env,
@@ -240,13 +250,10 @@ impl Job {
             test: self.health_check_command(),
             variables: self.variables(),
             is_attached: self.spec.client_digest.is_some(),
-            confinement: self.setup.confiner.with_reserved_ports(&self.api_ports).confine(
-                &self.task.to_string(),
-                *limits,
-                &self.node_ports,
-            )?,
+            confinement: confiner.confine(&self.task.to_string(), *limits, &self.node_ports)?,
         };
 
+        // The command is held back until its namespace may open the files.
         let prepared = coffer_runner::launch(&spec, mounts).await?;
         let namespace = PidNamespace::for_process(prepared.init_pid()).map_err(RunError::Admit)?;
         files.admit(&namespace.into()).map_err(RunError::Admit)?;
@@ -262,19 +269,22 @@ impl Job {
         hostname: Option<String>,
     ) -> ContainerSpec {
         let (repository, tag) = image.reference.parts();
+        // The root is also the default, for which the image's own directory applies.
+        let workdir = &self.spec.workdir;
+        let workdir = if workdir.is_root() { None } else { Some(workdir.as_str().into()) };
+
         ContainerSpec {
             image: (repository.to_owned(), tag.to_owned()),
             entrypoint: image.entrypoint.clone(),
             arguments: self.spec.command.clone(),
-            workdir: Some(&self.spec.workdir)
-                .filter(|workdir| !workdir.is_root())
-                .map(|workdir| workdir.as_str().into()),
+            workdir,
             user: image.user.as_str().to_owned(),
             env,
             hostname,
             labels: self.labels(&name, image.options.labels.as_map()),
             settings: container_settings::with_network(
                 container_settings::settings(options),
+                // `create_container` connects the other networks.
                 options.networks.first(),
                 self.service_name(),
             ),
@@ -420,7 +430,11 @@ impl Job {
     }
 
     /// Returns the default owner of the task's files.
-    pub(super) fn owner(&self) -> (u32, u32) {
-        if self.setup.is_rootless { (0, 0) } else { owner(&self.spec, self.user_lease.uid) }
+    pub(super) fn owner(&self) -> FileOwner {
+        if self.setup.is_rootless {
+            FileOwner::ROOT
+        } else {
+            owner(&self.spec, self.user_lease.uid)
+        }
     }
 }

@@ -160,9 +160,10 @@ impl Renderer<'_> {
             });
         }
 
+        // Each value that the template looks up counts as one of its inputs.
         let mut created_at = value.created_at;
         let mut inputs = BTreeSet::new();
-        let mut inputs_hash = Context::new(&SHA256);
+        let mut hasher = Context::new(&SHA256);
         let mut look_up = |lookup: TemplateLookup, name: &str| match lookup {
             TemplateLookup::Value(class) => {
                 let granted = granted_values.iter().find(|GrantedValue { grant, .. }| {
@@ -170,8 +171,8 @@ impl Renderer<'_> {
                 })?;
                 inputs.insert(granted.position);
                 created_at = created_at.max(granted.value.created_at);
-                inputs_hash.update(granted.grant.object.as_str().as_bytes());
-                inputs_hash.update(&granted.version.to_le_bytes());
+                hasher.update(granted.grant.object.as_str().as_bytes());
+                hasher.update(&granted.version.to_le_bytes());
                 Some(granted.value.content.expose().to_vec())
             }
             TemplateLookup::Variable => self.variable(name).map(Vec::from),
@@ -187,8 +188,8 @@ impl Renderer<'_> {
 
         let content = Guarded::copy_of(&rendered)?;
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
-        let inputs_hash = inputs_hash.finish();
-        let inputs_hash = inputs_hash.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
+        let digest = hasher.finish();
+        let inputs_hash = digest.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
         Ok(RenderedValue { value, inputs_hash, inputs })
     }
 

@@ -3,15 +3,15 @@
 //! Files are replaced only by a complete new set, and removed only on an explicit instruction. If a
 //! volume is merely no longer placed here, `Volumes` keeps its files for their holders.
 
-use std::future::pending;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::TaskId;
-use coffer_core::service::CertificateGrant;
-use coffer_core::service::assignment::{Assignment, TaskMetadata};
+use coffer_core::service::assignment::{Assignment, TaskMetadata, VolumeAssignment};
 use coffer_core::service::task::TaskState;
 use coffer_core::service::volume::ROOTS_FILE;
+use coffer_core::service::{CertificateGrant, Grant};
 use coffer_core::time::Timestamp;
 use coffer_fusefs::File;
 use coffer_os::error_chain::chain;
@@ -25,16 +25,17 @@ use crate::certificates::{
 };
 use crate::opens::{TemplateInputs, file_key};
 use crate::reports::Reports;
+use crate::task_files::FileOwner;
 use crate::task_start::RunError;
 use crate::task_versions::TaskVersions;
 use crate::templates::Recipient;
 use crate::volumes::{RestoreState, Source, Volumes, field_files};
-use crate::{Agent, Value, Work, task_files};
+use crate::{Agent, Value, Work, task_files, work};
 
 /// The pause before a failed update is repeated, in case it lacked memory or a certificate.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The default owner of the files. Only a holder knows which user it runs as.
-const ROOT: (u32, u32) = (0, 0);
+const ROOT: FileOwner = FileOwner::ROOT;
 
 /// The state of the agent's work on one volume.
 pub(super) enum LocalCopy {
@@ -77,32 +78,20 @@ fn is_removed(assignment: &Assignment) -> bool {
 }
 
 impl Agent {
+    /// Starts or stops the work on each volume, according to its assignment.
     pub(super) fn reconcile_volumes(&mut self, work: &Work) {
-        let assignments = || {
-            work.assignments
-                .iter()
-                .filter_map(|(id, assignment)| Some((*id, assignment, assignment.facts.as_ref()?)))
-        };
         if let Some(volumes) = &self.setup.volumes {
-            if work.is_removed {
-                volumes.clear();
-            } else if self.is_confirmed {
-                let placed = assignments().filter(|(_, assignment, _)| is_placed(assignment));
-                volumes.assign(
-                    placed.map(|(id, _, facts)| (facts.service_name.clone(), id)).collect(),
-                );
-            }
-            // Look at every task, because the assignment of a removed volume looks like any other.
-            for (.., facts) in assignments().filter(|(_, assignment, _)| is_removed(assignment)) {
-                volumes.revoke(facts.service);
-            }
+            self.update_placement(volumes, work);
         }
 
+        // The copies that are not carried over are dropped, which stops their updaters.
         let mut previous = std::mem::take(&mut self.copies);
-        for (id, assignment, facts) in assignments() {
+        for (&id, assignment) in &work.assignments {
+            let Some(facts) = &assignment.facts else { continue };
             if !self.is_confirmed || assignment.volume.is_none() || assignment.reached.has_ended() {
                 continue;
             }
+
             let copy = match previous.remove(&id) {
                 Some(LocalCopy::Removed) => LocalCopy::Removed,
                 Some(copy @ LocalCopy::Placed { .. }) if is_placed(assignment) => copy,
@@ -110,6 +99,30 @@ impl Agent {
                 copy => self.retain_or_end(id, assignment, facts, copy.as_ref()),
             };
             self.copies.insert(id, copy);
+        }
+    }
+
+    /// Tells `volumes` which volumes belong on this node, and which were removed from the cluster.
+    fn update_placement(&self, volumes: &Volumes, work: &Work) {
+        let mut placed = BTreeMap::new();
+        let mut removed = Vec::new();
+        // Look at every task, because the assignment of a removed volume looks like any other.
+        for (&id, assignment) in &work.assignments {
+            let Some(facts) = &assignment.facts else { continue };
+            if is_placed(assignment) {
+                placed.insert(facts.service_name.clone(), id);
+            } else if is_removed(assignment) {
+                removed.push(facts.service);
+            }
+        }
+
+        if work.is_removed {
+            volumes.clear();
+        } else if self.is_confirmed {
+            volumes.assign(placed);
+        }
+        for volume in removed {
+            volumes.revoke(volume);
         }
     }
 
@@ -132,12 +145,14 @@ impl Agent {
         LocalCopy::Retained(assignment.seen)
     }
 
+    /// Starts the job that keeps a volume's files up to date on this node.
     fn start_updater(
         &self,
         task: TaskId,
         assignment: &Assignment,
         facts: &Arc<TaskMetadata>,
     ) -> LocalCopy {
+        // Continue from the files that this node already has, which may be the only copy.
         let volumes = self.setup.volumes.clone();
         let published = volumes.as_ref().and_then(|volumes| {
             volumes.source(facts).or_else(|| volumes.adopt(facts, assignment.volume.as_ref()?))
@@ -162,9 +177,10 @@ impl Agent {
             versions: TaskVersions { seen, changed_at, ..TaskVersions::default() },
             certified: None,
             renewals: None,
-
             published: published.map(|source| Source { task, ..source }),
         };
+
+        // Dropping the set stops the job.
         let mut running = JoinSet::new();
         running.spawn(updater.run());
         LocalCopy::Placed { _updater: running }
@@ -177,22 +193,15 @@ async fn wait_for_assignment(
     task: TaskId,
     predicate: impl Fn(&Assignment) -> bool,
 ) -> Arc<Work> {
-    let is_match = |work: &Arc<Work>| {
-        work.assignments
-            .get(&task)
-            .is_some_and(|assignment| is_placed(assignment) && predicate(assignment))
-    };
-    let Ok(work) = works.wait_for(is_match).await.map(|work| Arc::clone(&work)) else {
-        return pending().await;
-    };
-    work
+    work::wait_for(works, task, |assignment| is_placed(assignment) && predicate(assignment)).await
 }
 
 impl Updater {
+    /// Updates the files and reports the outcome whenever the assignment changes. Never returns.
     async fn run(mut self) {
         let task = self.recipient.task;
         let mut works = self.works.clone();
-        let mut reported = None;
+        let mut last_report = None;
         loop {
             self.charge.wait_for_turn().await;
             let work = wait_for_assignment(&mut works, task, |_| true).await;
@@ -200,21 +209,23 @@ impl Updater {
 
             let error = tokio::select! {
                 biased;
-                result = Box::pin(self.update(work, &assignment)) => result.err().unwrap_or_default(),
+                result = Box::pin(self.update(work, &assignment)) => result.err(),
                 // Stop waiting for a certificate that may no longer be needed.
                 _ = wait_for_assignment(&mut works, task, |next| next.spec != assignment.spec) => continue,
             };
 
-            let outcome = Some((assignment.clone(), error.clone()));
-            if error.is_empty() || reported != outcome {
-                self.report(&error).await;
-                reported = outcome;
+            // A retry that fails in the same way is not reported again.
+            let report = Some((assignment.clone(), error.clone()));
+            if error.is_none() || report != last_report {
+                self.report(error.as_deref()).await;
+                last_report = report;
             }
 
+            // Keep renewing the certificates until there is a reason to update again.
             loop {
                 tokio::select! {
                     _ = wait_for_assignment(&mut works, task, |next| !next.is_unchanged_from(&assignment)) => break,
-                    () = sleep(RETRY_INTERVAL), if !error.is_empty() => break,
+                    () = sleep(RETRY_INTERVAL), if error.is_some() => break,
                     Some(update) = self.next_renewal() => self.switch_certificates(update),
                 }
             }
@@ -225,23 +236,27 @@ impl Updater {
         self.renewals.as_mut()?.updates.recv().await
     }
 
-    async fn report(&self, error: &str) {
+    async fn report(&self, error: Option<&str>) {
         let volume = &self.facts.service_name;
-        if !error.is_empty() {
+        if let Some(error) = error {
             tracing::error!(volume, error, "cannot update a volume; its files stay as they are");
         }
         if let Some(volumes) = &self.volumes {
             tokio::join!(volumes.wait_for_usage_report(volume), volumes.wait_for_driver_report());
         }
         let held = self.published.as_ref().map_or_default(Source::held);
+        let error = error.unwrap_or_default();
         self.reports.report_volume(self.recipient.task, held, self.versions.seen, error);
     }
 
+    /// Brings the files in line with an assignment. If that fails, the volume keeps its current
+    /// files, except for those that are no longer granted.
     async fn update(&mut self, work: Arc<Work>, assignment: &Assignment) -> Result<(), String> {
         let spec =
             assignment.spec.clone().ok_or("this node's cofferd is too old for the volume")?;
         self.recipient.spec = Arc::clone(&spec);
-        let volume = assignment.volume.clone().unwrap_or_default();
+
+        // After a restore, the versions that the cluster has lost get new numbers.
         if let Some(source) = &mut self.published
             && source.notice_restore(assignment)
         {
@@ -249,60 +264,61 @@ impl Updater {
             let renumbered = source.clone();
             self.publish(renumbered)?;
         }
-        if let Some(source) =
-            self.published.clone().filter(|_| self.versions.is_ahead_of(assignment))
+
+        // An outdated assignment must not replace files that may be the only copy.
+        if self.versions.is_ahead_of(assignment)
+            && let Some(source) = self.published.clone()
         {
             drop(work);
             self.publish(source)?;
             return self.fetch_certificates().await.map_err(|error| chain(&error));
         }
 
-        // Old files must not take the memory that a rollback needs, so they are charged last.
-        self.pinned = None;
-        let rendered = self.render(work, assignment).await;
-        let over_limit = self.charge_for_pinned_files().await.err();
-        let has_reserve = self.pinned_bytes() <= 2 * self.charge.pinned_limit();
-
-        // Certificates are renewed even while a template is broken.
-        let certified = self.fetch_certificates().await;
-        let source = certified.and(rendered).and_then(|(files, inputs)| {
-            self.with_certificates(Source {
-                task: self.recipient.task,
-                service: self.facts.service,
-                team: self.facts.team.clone(),
-                tag: spec.environment.tag.clone(),
-                files,
-                inputs,
-                standby_files: task_files::standby_files(&spec),
-                previous_certificates: Vec::new(),
-                is_recovered: false,
-                restore: RestoreState::new(&volume),
-                last_change: (self.versions.seen, self.versions.changed_at),
-            })
-        });
-        let result = source.map_err(|error| chain(&error)).and_then(|mut source| {
-            if let Some(previous) = &self.published {
-                source.keep_ungranted(previous, &volume);
-            }
-            source.add_index(&spec, self.published.as_ref())?;
-            if let Some((error, published)) = over_limit.zip(self.published.as_mut())
-                && !(has_reserve && published.has_mixed_rollback(&source))
-                && published.take_rollbacks(&source)
-            {
-                return Err(error);
-            }
-            self.publish(source)
-        });
+        let result = self.rebuild(work, assignment).await;
         if result.is_ok() {
             self.versions.mark_delivered();
         } else if let Some(mut source) = self.published.clone() {
             source.remove_ungranted(&spec);
             self.publish(source)?;
         }
+
         // The kernel keeps open files alive, so the previous values are not needed.
         self.versions.files.iter_mut().for_each(|file| file.previous = None);
         self.versions.drop_unused();
         result
+    }
+
+    /// Builds a complete set of files for an assignment, and publishes it.
+    async fn rebuild(&mut self, work: Arc<Work>, assignment: &Assignment) -> Result<(), String> {
+        let volume = assignment.volume.clone().unwrap_or_default();
+
+        // Old files must not take the memory that a rollback needs, so they are charged last.
+        self.pinned = None;
+        let rendered = self.render(work, assignment, &volume).await;
+        let limit_error = self.charge_for_pinned_files().await.err();
+        let has_reserve = self.pinned_bytes() <= 2 * self.charge.pinned_limit();
+
+        // Certificates are renewed even while a template is broken.
+        self.fetch_certificates().await.map_err(|error| chain(&error))?;
+        let result = rendered.and_then(|source| self.with_certificates(source));
+        let mut source = result.map_err(|error| chain(&error))?;
+        if let Some(previous) = &self.published {
+            source.keep_ungranted(previous, &volume);
+        }
+        source.add_index(&self.recipient.spec, self.published.as_ref())?;
+
+        // At the limit on old files, a volume takes only rollbacks. One that cannot be separated
+        // from other changes goes through as a whole, until the old files reach twice the limit.
+        if let Some(error) = limit_error
+            && let Some(published) = &mut self.published
+        {
+            let takes_all = has_reserve && published.has_mixed_rollback(&source);
+            let has_other_changes = !takes_all && published.take_rollbacks(&source);
+            if has_other_changes {
+                return Err(error);
+            }
+        }
+        self.publish(source)
     }
 
     fn pinned_bytes(&self) -> usize {
@@ -326,16 +342,21 @@ impl Updater {
         &mut self,
         work: Arc<Work>,
         assignment: &Assignment,
-    ) -> Result<(Vec<File>, TemplateInputs), RunError> {
-        self.versions.set_grants(&self.recipient.spec.grants);
+        volume: &VolumeAssignment,
+    ) -> Result<Source, RunError> {
+        let spec = Arc::clone(&self.recipient.spec);
+        self.versions.set_grants(&spec.grants);
         self.versions.renumber_lost(assignment, &work.values);
         self.versions.set_desired(assignment);
-        self.keep_lost_versions(assignment);
-        let cost = volume_cost(&self.recipient.spec, self.versions.desired_bytes(&work.values));
+        self.keep_lost_versions(volume);
+
+        // Charge for the values before decrypting them, so that they never exceed the budget.
+        let cost = volume_cost(&spec, self.versions.desired_bytes(&work.values));
         self.charge.raise(cost)?;
         self.versions.decrypt(&work.values)?;
         // `work` may hold a reference to the manager, which must shut down if it is demoted.
         drop(work);
+
         let versions = self.versions.clone();
         let rendering = self.recipient.clone().render(move |renderer| {
             task_files::build_files(renderer, ROOT, &versions, |file| file.desired)
@@ -343,46 +364,38 @@ impl Updater {
         let rendered = rendering.await?;
         let mut files: Vec<_> = rendered.iter().cloned().collect();
         let mut inputs = rendered.inputs;
-        // A lost template cannot be rendered again, so its file stays exactly as it is.
-        for old in self
-            .recipient
-            .spec
-            .grants
-            .iter()
-            .filter_map(|grant| self.published.as_ref()?.lost_version(grant))
-        {
-            let same = files
-                .iter_mut()
-                .filter(|file| (&file.name, file.version) == (&old.name, old.version));
-            for file in same {
-                file.inputs_hash = old.inputs_hash;
-                let key = file_key(&file.object, file.name.as_str());
-                let included = self.published.as_ref().and_then(|source| source.inputs.get(&key));
-                inputs.extend(included.map(|included| (key, included.clone())));
-            }
+        if let Some(published) = &self.published {
+            keep_lost_templates(published, &spec.grants, &mut files, &mut inputs);
         }
 
-        let fields = field_files(&self.recipient.spec, &files, self.published.as_ref());
+        let fields = field_files(&spec, &files, self.published.as_ref());
         files.extend(fields.map_err(RunError::Fields)?);
-
-        if let Some(volume) = assignment.volume.as_ref().filter(|volume| !volume.roots.is_empty()) {
+        if !volume.roots.is_empty() {
             files.push(certificates::public_file(self.facts.service, ROOTS_FILE, &volume.roots)?);
         }
         self.charge.raise(cost + files_cost(files.iter(), 1))?;
-        Ok((files, inputs))
+
+        Ok(Source {
+            task: self.recipient.task,
+            service: self.facts.service,
+            team: self.facts.team.clone(),
+            tag: spec.environment.tag.clone(),
+            files,
+            inputs,
+            standby_files: task_files::standby_files(&spec),
+            previous_certificates: Vec::new(),
+            is_recovered: false,
+            restore: RestoreState::new(volume),
+            last_change: (self.versions.seen, self.versions.changed_at),
+        })
     }
 
     /// Prefers this node's newer values to a backup's, also as the inputs of templates.
-    fn keep_lost_versions(&mut self, assignment: &Assignment) {
-        let from_backup = assignment.volume.iter().flat_map(|volume| &volume.from_backup);
-        for (versions, _) in
-            self.versions.files.iter_mut().zip(from_backup).filter(|(_, is_old)| **is_old)
-        {
-            let Some(file) =
-                self.published.as_ref().and_then(|source| source.lost_version(&versions.grant))
-            else {
-                continue;
-            };
+    fn keep_lost_versions(&mut self, volume: &VolumeAssignment) {
+        let Some(published) = &self.published else { return };
+        let files = self.versions.files.iter_mut().zip(&volume.from_backup);
+        for (versions, _) in files.filter(|(_, is_from_backup)| **is_from_backup) {
+            let Some(file) = published.lost_version(&versions.grant) else { continue };
             let created_at = Timestamp::from_nanos(file.modified_ns.unsigned_abs());
             let value =
                 Value { created_at, is_template: false, content: Arc::clone(&file.content) };
@@ -397,10 +410,13 @@ impl Updater {
         if self.renewals.is_some() && self.certified.as_ref() == Some(grants) {
             return Ok(());
         }
+
+        // A renewer discards the task's queued reports when it stops, so wait for the old one.
         if let Some(renewals) = self.renewals.take() {
             renewals.shut_down().await;
         }
 
+        // Reuse the certificates of unchanged grants. The first time, they are only in the files.
         let find_held = |grant: &CertificateGrant| match &self.certified {
             Some(certified) => {
                 let position = certified.iter().position(|old| old == grant)?;
@@ -450,5 +466,26 @@ impl Updater {
         }
         self.published = Some(source);
         Ok(())
+    }
+}
+
+/// Carries over what is known about the inputs of lost templates. Those cannot be rendered again,
+/// so their files stay exactly as they are.
+fn keep_lost_templates(
+    published: &Source,
+    grants: &[Grant],
+    files: &mut [File],
+    inputs: &mut TemplateInputs,
+) {
+    for old in grants.iter().filter_map(|grant| published.lost_version(grant)) {
+        for file in
+            files.iter_mut().filter(|file| file.name == old.name && file.version == old.version)
+        {
+            file.inputs_hash = old.inputs_hash;
+            let key = file_key(&file.object, file.name.as_str());
+            if let Some(included) = published.inputs.get(&key) {
+                inputs.insert(key, included.clone());
+            }
+        }
     }
 }

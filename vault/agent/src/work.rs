@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coffer_core::id::{ObjectId, TaskId};
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::secret::fields::{self, FieldDigest};
-use coffer_core::service::assignment::{Assignments, ValueKey};
+use coffer_core::service::assignment::{Assignment, Assignments, ValueKey};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, ValueError};
@@ -117,30 +118,36 @@ impl ValueReader<'_> {
         let Some(stored) = view.state.of_class(key.class).get(key.object) else { return Ok(None) };
         let Some(version) = stored.version(key.version) else { return Ok(None) };
 
-        let open = || manager.open_version(key.class, key.object, version);
-        let created_at = version.created_at;
-        let is_template = stored.is_template;
-        let to_value = |content| Value { created_at, is_template, content: Arc::new(content) };
-        let Some(field) = key.field else { return Ok(Some(to_value(open()?))) };
+        let content = match key.field {
+            None => manager.open_version(key.class, key.object, version)?,
+            Some(field) => {
+                // Keep the object's fields, because the next key is likely to name another.
+                let object = Some(ValueKey { field: None, ..key });
+                if self.object != object {
+                    let whole = manager.open_version(key.class, key.object, version)?;
+                    self.fields = split_fields(key.object, whole.expose());
+                    self.object = object;
+                }
 
-        let object = Some(ValueKey { field: None, ..key });
-        if self.object != object {
-            // A value that is not an object has no fields.
-            let fields = fields::split(open()?.expose()).unwrap_or_default().into_iter();
-            let fields = fields.map(|(name, value)| (FieldDigest::of(key.object, &name), value));
-            self.fields = fields.collect();
-            self.object = object;
-        }
+                let Some(value) = self.fields.get(&field) else { return Ok(None) };
+                Guarded::copy_of(value.expose())?
+            }
+        };
 
-        let Some(bytes) = self.fields.get(&field).map(Plaintext::expose) else { return Ok(None) };
-        Ok(Some(to_value(Guarded::copy_of(bytes)?)))
+        let content = Arc::new(content);
+        Ok(Some(Value { created_at: version.created_at, is_template: stored.is_template, content }))
     }
+}
+
+/// Returns a value's fields by digest. A value that is not an object has none.
+fn split_fields(object: ObjectId, value: &[u8]) -> BTreeMap<FieldDigest, Plaintext> {
+    let fields = fields::split(value).unwrap_or_default().into_iter();
+    fields.map(|(name, value)| (FieldDigest::of(object, &name), value)).collect()
 }
 
 /// Watches a manager's own assignments. The channel closes when Raft shuts down.
 pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
     let mut views = manager.consensus().views();
-    let indexes_of = |state: &State| (state.workload_index(), state.delivery_index());
     let initial_view = views.borrow_and_update().clone();
     let mut last_indexes = indexes_of(&initial_view.state);
     let assignments = initial_view.state.assignments(manager.node_id());
@@ -151,12 +158,12 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
 
     tokio::spawn(async move {
         loop {
-            let next = async {
-                let view = views.wait_for(|view| indexes_of(&view.state) != last_indexes).await;
-                view.map(|view| view.clone()).ok()
+            let next_view = async {
+                let changed = views.wait_for(|view| indexes_of(&view.state) != last_indexes).await;
+                changed.map(|view| view.clone()).ok()
             };
             let view = tokio::select! {
-                view = next => view,
+                view = next_view => view,
                 // This task holds a reference to the manager, and must release it once the agent
                 // has stopped.
                 () = sender.closed() => None,
@@ -168,6 +175,8 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
             let assignments = view.state.assignments(manager.node_id());
             // Holding the view while waiting would keep that entire state in memory.
             drop(view);
+
+            // Most changes concern other nodes, and need not wake the agent.
             sender.send_if_modified(|work| {
                 let has_changed = work.assignments != assignments;
                 *work = Work::synced(assignments, Values::Sealed(Arc::clone(&manager)));
@@ -183,4 +192,23 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
     });
 
     works
+}
+
+/// Returns the log indexes of the last changes that can affect a node's assignments.
+fn indexes_of(state: &State) -> [u64; 2] {
+    [state.workload_index(), state.delivery_index()]
+}
+
+/// Waits until a task has an assignment that satisfies `predicate`. Never returns once the agent
+/// has stopped.
+pub(super) async fn wait_for(
+    works: &mut watch::Receiver<Arc<Work>>,
+    task: TaskId,
+    predicate: impl Fn(&Assignment) -> bool,
+) -> Arc<Work> {
+    let is_match = |work: &Arc<Work>| work.assignments.get(&task).is_some_and(&predicate);
+    let Ok(work) = works.wait_for(is_match).await.map(|work| Arc::clone(&work)) else {
+        return std::future::pending().await;
+    };
+    work
 }

@@ -76,38 +76,37 @@ impl CertificateClient {
         }
     }
 
-    /// Asks the managers which certificate and roots a task should have.
+    /// Asks the managers which certificate and roots a task should have. `position` is the grant's
+    /// index in the task's spec, and `current` is the set that the task holds.
     pub(super) async fn fetch(
         &self,
         team: &str,
-        (task, position): (TaskId, u8),
+        task: TaskId,
+        position: u8,
         grant: &CertificateGrant,
         current: Option<&Arc<CertificateSet>>,
     ) -> Result<FetchedCertificate, Status> {
-        let team =
+        // Wait for the team's permit first, so that a team's backlog holds none of the node's.
+        let team_requests =
             self.team_requests.get_or_create(team.to_owned(), || Semaphore::new(TEAM_REQUESTS_MAX));
-        let _permits = (team.acquire().await, self.requests.acquire().await);
+        let _permits = (team_requests.acquire().await, self.requests.acquire().await);
 
-        let (local_key, csr) = match grant.per {
-            Per::Service => (None, Vec::new()),
-            Per::Task => {
-                let new_key =
-                    NewKey::generate(grant.key_type, &entropy::source()).map_err(internal_error)?;
-                let key = super::concat_guarded(new_key.key.expose_pem().as_bytes(), "")
-                    .map_err(internal_error)?;
-                (Some(key), new_key.csr.into_bytes())
-            }
-        };
-        let request = TaskCertificateRequest {
-            task,
-            position,
-            csr,
-            held: current.map(|set| set.serial),
-            address: None,
-        };
+        // A task's own key never leaves this node. A service's shared key comes from the managers.
+        let held = current.map(|set| set.serial);
+        let mut request =
+            TaskCertificateRequest { task, position, csr: Vec::new(), held, address: None };
+        let mut local_key = None;
+        if grant.per == Per::Task {
+            let new_key =
+                NewKey::generate(grant.key_type, &entropy::source()).map_err(internal_error)?;
+            let guarded = super::concat_guarded(new_key.key.expose_pem().as_bytes(), "");
+            local_key = Some(guarded.map_err(internal_error)?);
+            request.csr = new_key.csr.into_bytes();
+        }
 
+        // Only over a direct connection does a manager see the address of this node.
         let is_direct = grant.addresses.contains(&CertificateAddress::Node);
-        let _connection =
+        let _connection_permit =
             if is_direct { Some(self.direct_connections.acquire().await) } else { None };
         let response = self.call(|role| wire::send_request(role, request, is_direct)).await?;
 

@@ -82,25 +82,27 @@ impl Renewer {
         client: &Arc<CertificateClient>,
         works: watch::Receiver<Arc<Work>>,
     ) -> Self {
-        let to_slot = |(grant, position)| Slot {
+        let slots = recipient.spec.certificates.iter().zip(0..).map(|(grant, position)| Slot {
             position,
-            grant,
+            grant: grant.clone(),
             request: Schedule::default(),
             notification: Schedule::default(),
             reported: None,
+        });
+        let service = match &recipient.facts {
+            Some(facts) => facts.service_name.clone(),
+            None => recipient.task.to_string(),
         };
         let assigned_revision = revision_of(&works.borrow(), recipient.task);
+
         Self {
             task: recipient.task,
-            service: recipient
-                .facts
-                .as_ref()
-                .map_or_else(|| recipient.task.to_string(), |facts| facts.service_name.clone()),
+            service,
             team: charge.prefix().to_owned(),
             client: Arc::clone(client),
             works,
             assigned_revision,
-            slots: recipient.spec.certificates.iter().cloned().zip(0..).map(to_slot).collect(),
+            slots: slots.collect(),
             held: Vec::new(),
             sent: Vec::new(),
         }
@@ -113,30 +115,30 @@ impl Renewer {
         is_loaded: bool,
         find_held: impl Fn(&CertificateGrant) -> Option<HeldCertificate>,
     ) -> Result<Vec<HeldCertificate>, RunError> {
+        // `held` grows by one for each slot that succeeds, so a failed slot is tried again.
         while let Some(slot) = self.slots.get(self.held.len()) {
             if let Some(held) = find_held(&slot.grant) {
                 self.held.push(held);
                 continue;
             }
 
-            let fetched = self.fetch(slot).await;
+            let response = self.fetch(slot).await;
             let slot = &mut self.slots[self.held.len()];
-            let status = match fetched {
+            match response {
                 Ok(fetched) => {
                     slot.request = Schedule::after(fetched.renew_in.max(RETRY_FIRST));
                     self.held.push(HeldCertificate::first(fetched, is_loaded));
-                    continue;
                 }
-                Err(status) => status,
-            };
-
-            let error = status.message().to_owned();
-            if is_refusal(&status) {
-                return Err(RunError::Certificate(slot.grant.target.clone(), error));
+                Err(status) if is_refusal(&status) => {
+                    let reason = status.message().to_owned();
+                    return Err(RunError::Certificate(slot.grant.target.clone(), reason));
+                }
+                Err(status) => {
+                    slot.request.fail(status.message().to_owned(), None);
+                    slot.report(self.task, None, &self.client);
+                    sleep(slot.request.remaining()).await;
+                }
             }
-            slot.request.fail(error, None);
-            slot.report(self.task, None, &self.client);
-            sleep(slot.request.remaining()).await;
         }
 
         Ok(self.held.clone())
@@ -186,23 +188,24 @@ impl Renewer {
         let task = self.task;
         let last_revision = self.assigned_revision;
         // The revision is a log index, so it can also fall if the cluster has lost writes.
-        let is_new = |work: &Arc<Work>| {
+        let new_revision = self.works.wait_for(|work| {
             let revision = revision_of(work, task);
-            revision > Some(0) && revision != last_revision
-        };
+            revision.is_some_and(|revision| revision > 0) && revision != last_revision
+        });
         tokio::select! {
             biased;
-            Ok(work) = self.works.wait_for(is_new) => self.assigned_revision = revision_of(&work, task),
+            Ok(work) = new_revision => self.assigned_revision = revision_of(&work, task),
             () = sleep(pause) => return,
         }
 
+        // The revision does not say which certificate has changed, so ask about all of them.
         self.slots.iter_mut().for_each(|slot| slot.request.make_due());
     }
 
     async fn fetch(&self, slot: &Slot) -> Result<FetchedCertificate, Status> {
         let certificate =
             self.held.get(usize::from(slot.position)).map(|certificate| &certificate.current);
-        self.client.fetch(&self.team, (self.task, slot.position), &slot.grant, certificate).await
+        self.client.fetch(&self.team, self.task, slot.position, &slot.grant, certificate).await
     }
 
     /// Fetches the certificates that are due, and switches all that changed in one step.
@@ -221,12 +224,12 @@ impl Renewer {
             }
         }
 
-        let mut switched = Ok(());
+        let mut switch_result = Ok(());
         if !changed.is_empty() {
             notifier.wait_for_load().await;
-            switched = apply(updates, next.clone(), true).await.map_err(Status::internal);
+            switch_result = apply(updates, next.clone(), true).await.map_err(Status::internal);
         }
-        if switched.is_ok() {
+        if switch_result.is_ok() {
             self.held = next;
             for index in changed {
                 self.slots[index].notification.make_due();
@@ -234,22 +237,10 @@ impl Renewer {
             }
         }
 
+        // If the files could not be switched, every request of this round counts as failed.
         for (index, response) in due.into_iter().zip(responses) {
-            let request = &mut self.slots[index].request;
-            let status = match switched.clone().and(response) {
-                Ok(FetchedCertificate { error: None, renew_in, .. }) => {
-                    *request = Schedule::after(renew_in.max(RETRY_FIRST));
-                    continue;
-                }
-                Ok(FetchedCertificate { error: Some(error), .. }) => {
-                    Status::failed_precondition(error)
-                }
-                Err(status) => status,
-            };
-
-            let expiry = self.held[index].current.expires_at_secs;
-            let error = format!("cannot renew: {}", status.message());
-            request.fail(error, (!is_outage(&status)).then_some(expiry));
+            let outcome = switch_result.clone().and(response);
+            self.slots[index].schedule_request(outcome, &self.held[index]);
         }
     }
 
@@ -296,6 +287,27 @@ impl Drop for Renewer {
 impl Slot {
     fn is_pending(&self, certificate: &HeldCertificate, notifier: &Notifier) -> bool {
         !certificate.is_loaded && notifier.applies_to(&self.grant)
+    }
+
+    /// Schedules the next request, given the outcome of the last one.
+    fn schedule_request(
+        &mut self,
+        outcome: Result<FetchedCertificate, Status>,
+        certificate: &HeldCertificate,
+    ) {
+        let status = match outcome {
+            Ok(FetchedCertificate { error: None, renew_in, .. }) => {
+                self.request = Schedule::after(renew_in.max(RETRY_FIRST));
+                return;
+            }
+            Ok(FetchedCertificate { error: Some(error), .. }) => Status::failed_precondition(error),
+            Err(status) => status,
+        };
+
+        // Retry soon after an outage. Otherwise, back off as far as the expiry allows.
+        let expiry_secs = certificate.current.expires_at_secs;
+        let deadline_secs = if is_outage(&status) { None } else { Some(expiry_secs) };
+        self.request.fail(format!("cannot renew: {}", status.message()), deadline_secs);
     }
 
     /// Reports the certificate's status if it has changed.

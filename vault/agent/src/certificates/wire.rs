@@ -77,13 +77,8 @@ pub fn parse_request(
         return Err(Status::invalid_argument(message));
     }
     let (task, position) = parse_grant(&request.task_id, request.position)?;
-    Ok(TaskCertificateRequest {
-        task,
-        position,
-        held: parse_serial(&request.held)?,
-        address,
-        csr: request.csr,
-    })
+    let held = parse_serial(&request.held)?;
+    Ok(TaskCertificateRequest { task, position, held, address, csr: request.csr })
 }
 
 pub fn encode_response(response: TaskCertificate) -> swarmkit::TaskCertificateResponse {

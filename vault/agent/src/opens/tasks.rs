@@ -53,6 +53,15 @@ pub(crate) struct NodeOpens {
     sending: tokio::sync::Mutex<()>,
 }
 
+/// The outcome of reporting the opens so far.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Flushed {
+    Stored,
+    /// The managers have put off some of the changes, but never a first open.
+    Deferred,
+    Failed,
+}
+
 /// A file system's observer, which passes each open on to the audit log.
 pub(crate) struct Observer {
     pub opens: Arc<NodeOpens>,
@@ -157,42 +166,42 @@ impl NodeOpens {
         loop {
             self.changed.notified().await;
             sleep(REPORT_DELAY).await;
-            while self.flush(&mut roles).await != Some(true) {
+            while self.flush(&mut roles).await != Flushed::Stored {
                 sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    /// Reports all changes so far. Returns whether the managers stored all of them, or `None` if a
-    /// call failed. A first open is never deferred.
-    pub(crate) async fn flush(&self, roles: &mut RoleReceiver) -> Option<bool> {
+    /// Reports all changes so far.
+    pub(crate) async fn flush(&self, roles: &mut RoleReceiver) -> Flushed {
         let _turn = self.sending.lock().await;
         let tasks: BTreeMap<_, _> = self.tasks.lock().values().cloned().collect();
         let changes: Vec<_> =
             tasks.iter().filter_map(|(id, opens)| Some((*id, opens.unreported()?))).collect();
 
-        let longest = changes.iter().map(|(_, opened)| opened.len()).fold(1, usize::max);
-        let mut is_complete = true;
-        for batch in changes.chunks((HELD_REPORTED_MAX / longest).max(1)) {
-            let Some(receipt) = report_holders(roles, HolderReport::Tasks(batch.to_vec())).await
-            else {
-                // It is now unknown what the managers have.
+        // Size the batches for the task with the most versions, so that none exceeds the limit.
+        let most_versions = changes.iter().map(|(_, opened)| opened.len()).fold(1, usize::max);
+        let tasks_per_batch = (HELD_REPORTED_MAX / most_versions).max(1);
+
+        let mut outcome = Flushed::Stored;
+        for batch in changes.chunks(tasks_per_batch) {
+            let report = HolderReport::Tasks(batch.to_vec());
+            let Some(receipt) = report_holders(roles, report).await else {
+                // It is now unknown what the managers have, so report these tasks again.
                 let states = batch.iter().map(|(id, _)| &tasks[id].state);
                 states.for_each(|state| state.lock().reported.clear());
-                return None;
+                return Flushed::Failed;
             };
 
             if receipt.is_deferred {
-                is_complete = false;
+                outcome = Flushed::Deferred;
                 continue;
             }
-
             for (id, opened) in batch {
                 tasks[id].state.lock().reported.clone_from(opened);
             }
         }
-
-        Some(is_complete)
+        outcome
     }
 }
 
