@@ -5,13 +5,13 @@ mod rotate;
 
 use coffer_core::number::saturate;
 use coffer_core::words::truncated_list;
-use coffer_proto::v1::ItemState;
+use coffer_proto::v1::{ChangeCaseResponse, CreationKind, ItemState};
 use coffer_shared::wording::exposure::holders;
 
 use crate::args::ListArgs;
 use crate::args::exposure::{ExposureArgs, ExposureCommand, ItemArgs};
 use crate::client::Client;
-use crate::client::exposure::{Change, ChangeCaseRequest};
+use crate::client::exposure::{Change, ChangeCaseRequest, Item};
 use crate::commands::cert::plain_row;
 use crate::commands::secret::confirm;
 use crate::exit::Failure;
@@ -43,8 +43,8 @@ pub(crate) async fn run(host: &Host, args: ExposureArgs) -> Result<(), Failure> 
         ExposureCommand::Open { subject, since, reason, yes } => {
             let since = since.map(|since| since.resolve(clock::now_ns()));
             let note = reason.unwrap_or_default();
-            open(host, ChangeCaseRequest { since, note, ..request(Change::Open, &subject) }, yes)
-                .await
+            let request = ChangeCaseRequest { since, note, ..request(Change::Open, &subject) };
+            open(host, request, yes).await
         }
         ExposureCommand::Ls(args) => list(host, &args).await,
         ExposureCommand::Adopt(items) => decide(host, Change::Adopt, "Adopted", items, None).await,
@@ -104,7 +104,9 @@ async fn show(host: &Host, args: ExposureArgs) -> Result<(), Failure> {
 
     let client = Client::connect(host).await?;
     let mut report = client.exposure(&args.subject.unwrap_or_default(), since, !args.quiet).await?;
-    report.items.retain(|item| !args.quiet || item.closed.is_none());
+    if args.quiet {
+        report.items.retain(|item| item.closed.is_none());
+    }
 
     if args.format.is_none() && !args.quiet {
         report::page(&report).print()?;
@@ -121,42 +123,41 @@ async fn open(host: &Host, request: ChangeCaseRequest, yes: bool) -> Result<(), 
     let before =
         Client::connect(host).await?.exposure(&request.subject, request.since, false).await?;
 
-    let mut page = Page::for_stdout();
+    let mut effects = Page::for_stdout();
     if !before.cut.is_empty() {
-        page.entry(Tone::Plain, "", &format!("This {}.", before.cut));
+        effects.entry(Tone::Plain, "", &format!("This {}.", before.cut));
     }
-    let effects: [(&[&str], &str); 2] = [
-        (&["token:", "invitation:", "join-token:", "acme-key:"], "These stop working:"),
-        (
-            &["service:", "volume:"],
-            "These keep running, but get no new versions until someone adopts them:",
-        ),
-    ];
+    let credentials = [CreationKind::Credential, CreationKind::JoinToken];
+    append_active(&mut effects, "These stop working:", &before.items, &credentials);
+    let heading = "These keep running, but get no new versions until someone adopts them:";
+    append_active(&mut effects, heading, &before.items, &[CreationKind::Workload]);
 
-    for (prefixes, effect) in effects {
-        let active = before.items.iter().filter(|item| item.state() == ItemState::Active);
-        let affected =
-            active.filter(|item| prefixes.iter().any(|prefix| item.name.starts_with(prefix)));
-        for (position, item) in affected.enumerate() {
-            if position == 0 {
-                page.entry(Tone::Plain, "", effect);
-            }
-            page.entry(Tone::Plain, &format!("  {}  ", item.name), &item.reason);
-        }
-    }
-
-    if !page.as_str().is_empty() {
-        page.line(Tone::Plain, "");
-        page.print()?;
+    if !effects.as_str().is_empty() {
+        effects.line(Tone::Plain, "");
+        effects.print()?;
         confirm::proceed(host, yes, "opening this case takes access away")?;
     }
 
     // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
     let case = client.change_case(request).await?.case;
-    Ok(report::page(&client.exposure(&format!("case:{case}"), None, true).await?).print()?)
+    let report = client.exposure(&format!("case:{case}"), None, true).await?;
+    Ok(report::page(&report).print()?)
 }
 
+/// Lists the active creations of some kinds under a heading, if there are any.
+fn append_active(page: &mut Page, heading: &str, items: &[Item], kinds: &[CreationKind]) {
+    let active = items.iter().filter(|item| item.state() == ItemState::Active);
+    for (position, item) in active.filter(|item| kinds.contains(&item.creation_kind())).enumerate()
+    {
+        if position == 0 {
+            page.entry(Tone::Plain, "", heading);
+        }
+        page.entry(Tone::Plain, &format!("  {}  ", item.name), &item.reason);
+    }
+}
+
+/// Applies a decision to some items of a case. `verb` introduces the items that it changed.
 async fn decide(
     host: &Host,
     change: Change,
@@ -172,20 +173,19 @@ async fn decide(
     }
 
     let client = Client::connect(host).await?;
-    let (case, outcome) = change_items(&client, verb, request).await?;
-    let report = client.exposure(&case, None, false).await?;
-    let held = report
-        .items
-        .iter()
-        .filter(|item| item.state() == ItemState::Confirmed && item.holder_count > 0);
-    for item in held.take(NAMES_SHOWN).filter(|_| change == Change::Confirm) {
-        out::notice(
-            "warning: ",
-            &format!("the revoked value of {} is still held by {}", item.name, holders(item)),
-        );
+    let response = change_items(&client, verb, request).await?;
+
+    let report = client.exposure(&format!("case:{}", response.case), None, false).await?;
+    if change == Change::Confirm {
+        let confirmed = report.items.iter().filter(|item| item.state() == ItemState::Confirmed);
+        for item in confirmed.filter(|item| item.holder_count > 0).take(NAMES_SHOWN) {
+            let text =
+                format!("the revoked value of {} is still held by {}", item.name, holders(item));
+            out::notice("warning: ", &text);
+        }
     }
     report::print_progress(&report)?;
-    outcome
+    fail_if_refused(&response)
 }
 
 /// Lists the items that a request's patterns match, and asks before closing them.
@@ -210,28 +210,32 @@ async fn confirm_matches(host: &Host, request: &mut ChangeCaseRequest) -> Result
     confirm::proceed(host, false, "a folder or prefix closes every item that it matches")
 }
 
-/// Changes items, and says which. Returns the case, and a failure if some items were refused.
+/// Changes items, and prints which ones changed and why others were refused.
 async fn change_items(
     client: &Client,
     verb: &str,
     request: ChangeCaseRequest,
-) -> Result<(String, Result<(), Failure>), Failure> {
+) -> Result<ChangeCaseResponse, Failure> {
     let mut response = client.change_case(request).await?;
-    response.changed.resize(response.changed_count.try_into().unwrap_or(0), String::new());
+    // The managers name only the first items. Pad the list, so that "and N more" counts them all.
+    response.changed.resize(saturate(response.changed_count), String::new());
+
     let mut page = Page::for_stdout();
     if !response.changed.is_empty() {
-        page.entry(
-            Tone::Plain,
-            &format!("{verb}: "),
-            &truncated_list(&response.changed, NAMES_SHOWN),
-        );
+        let names = truncated_list(&response.changed, NAMES_SHOWN);
+        page.entry(Tone::Plain, &format!("{verb}: "), &names);
     } else if response.problems.is_empty() {
         page.line(Tone::Plain, "This command applies to none of the remaining items.");
     }
     page.print()?;
+
     response.problems.iter().for_each(|problem| out::failure(problem));
-    let outcome = if response.problems.is_empty() { Ok(()) } else { Err(Failure::silent(1)) };
-    Ok((format!("case:{}", response.case), outcome))
+    Ok(response)
+}
+
+/// Fails without a message if some items were refused. `change_items` has printed the reasons.
+fn fail_if_refused(response: &ChangeCaseResponse) -> Result<(), Failure> {
+    if response.problems.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
 async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {

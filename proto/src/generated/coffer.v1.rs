@@ -8124,6 +8124,11 @@ pub struct ExposureItem {
     /// What its round is waiting for, or why it failed.
     #[prost(string, tag = "13")]
     pub round_problem: ::prost::alloc::string::String,
+    #[prost(enumeration = "CreationKind", tag = "14")]
+    pub creation_kind: i32,
+    /// What `remedy` does. Only set for a secret, and for a key that awaits confirmation.
+    #[prost(enumeration = "NextStep", tag = "15")]
+    pub next_step: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListCasesResponse {
@@ -8260,6 +8265,85 @@ impl AccessRequestStatus {
             "ACCESS_REQUEST_STATUS_APPROVED" => Some(Self::Approved),
             "ACCESS_REQUEST_STATUS_DENIED" => Some(Self::Denied),
             "ACCESS_REQUEST_STATUS_WITHDRAWN" => Some(Self::Withdrawn),
+            _ => None,
+        }
+    }
+}
+/// Only set for the creations that stop working, or are frozen, when a case is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CreationKind {
+    Unspecified = 0,
+    /// A service or a volume.
+    Workload = 1,
+    /// An access token, an invitation or an ACME key.
+    Credential = 2,
+    JoinToken = 3,
+}
+impl CreationKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CREATION_KIND_UNSPECIFIED",
+            Self::Workload => "CREATION_KIND_WORKLOAD",
+            Self::Credential => "CREATION_KIND_CREDENTIAL",
+            Self::JoinToken => "CREATION_KIND_JOIN_TOKEN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CREATION_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "CREATION_KIND_WORKLOAD" => Some(Self::Workload),
+            "CREATION_KIND_CREDENTIAL" => Some(Self::Credential),
+            "CREATION_KIND_JOIN_TOKEN" => Some(Self::JoinToken),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NextStep {
+    Unspecified = 0,
+    ForceRound = 1,
+    InspectRound = 2,
+    EditFields = 3,
+    StartRound = 4,
+    StoreValue = 5,
+    RestartHolders = 6,
+    Confirm = 7,
+}
+impl NextStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "NEXT_STEP_UNSPECIFIED",
+            Self::ForceRound => "NEXT_STEP_FORCE_ROUND",
+            Self::InspectRound => "NEXT_STEP_INSPECT_ROUND",
+            Self::EditFields => "NEXT_STEP_EDIT_FIELDS",
+            Self::StartRound => "NEXT_STEP_START_ROUND",
+            Self::StoreValue => "NEXT_STEP_STORE_VALUE",
+            Self::RestartHolders => "NEXT_STEP_RESTART_HOLDERS",
+            Self::Confirm => "NEXT_STEP_CONFIRM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NEXT_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "NEXT_STEP_FORCE_ROUND" => Some(Self::ForceRound),
+            "NEXT_STEP_INSPECT_ROUND" => Some(Self::InspectRound),
+            "NEXT_STEP_EDIT_FIELDS" => Some(Self::EditFields),
+            "NEXT_STEP_START_ROUND" => Some(Self::StartRound),
+            "NEXT_STEP_STORE_VALUE" => Some(Self::StoreValue),
+            "NEXT_STEP_RESTART_HOLDERS" => Some(Self::RestartHolders),
+            "NEXT_STEP_CONFIRM" => Some(Self::Confirm),
             _ => None,
         }
     }

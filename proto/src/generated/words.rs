@@ -20,6 +20,8 @@ words!(AcmeStatus { Unspecified: "", Valid: "valid", Ready: "ready", Invalid: "i
 words!(CheckStatus { Unspecified: "", Passing: "passing", Warning: "warning", Critical: "critical" });
 words!(KvMark { Unspecified: "", Delete: "delete", Undelete: "undelete", Destroy: "destroy" });
 words!(AccessRequestStatus { Unspecified: "", Open: "open", Approved: "approved", Denied: "denied", Withdrawn: "withdrawn" });
+words!(CreationKind { Unspecified: "", Workload: "workload", Credential: "credential", JoinToken: "join token" });
+words!(NextStep { Unspecified: "", ForceRound: "force round", InspectRound: "inspect round", EditFields: "edit fields", StartRound: "start round", StoreValue: "store value", RestartHolders: "restart holders", Confirm: "confirm" });
 words!(ItemKind { Unspecified: "", Access: "access", Gap: "gap", Creation: "creation", Key: "key", Config: "config", Certificates: "certificates", Secret: "secret", Duplicate: "duplicate" });
 words!(ItemState { Unspecified: "", Exposed: "exposed", Active: "active", Frozen: "frozen", Held: "held", Replaced: "replaced", Disabled: "disabled", Removed: "removed", Confirmed: "confirmed", Accepted: "accepted", Adopted: "adopted" });
 words!(ExpiryKind { Unspecified: "", Secret: "secret", Config: "config", Cert: "cert" });

@@ -76,7 +76,9 @@ pub use cluster::join_tokens::JoinTokens;
 pub(crate) use cluster::time::ExpiryMap;
 pub use cluster::time::RevivedCredentials;
 pub use command::cost::COST_MAX;
-pub use exposure::{Duplicates, Entry, Report, ReportValidity, VARIABLES_PREFIX};
+pub use exposure::{
+    CreationKind, Duplicates, Entry, NextStep, Report, ReportValidity, VARIABLES_PREFIX,
+};
 use node::table::NodeTable;
 pub use secret::SecretTable;
 pub use secret::expiry::{ExpiringSecret, ExpiryProblems};

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use coffer_core::exposure::ClusterKey;
 use coffer_core::words::{quoted, truncated_list};
-use coffer_proto::v1::{ExposureSignature, ItemKind};
+use coffer_proto::v1::{CreationKind, ExposureCase, ExposureSignature, ItemKind, NextStep};
 use coffer_shared::wording::exposure::{closure, holders, versions};
 use serde::Serialize;
 
@@ -29,6 +30,15 @@ const COLUMNS: &[Column] = &[
     hidden("Next", "NEXT"),
 ];
 const DETAIL_INDENT: &str = "               ";
+
+/// The items that a report lists under one heading.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Group<'a> {
+    /// The group's place in the order in which to work through a case.
+    order: u8,
+    heading: &'static str,
+    reason: &'a str,
+}
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -75,9 +85,9 @@ impl<'a> From<&'a ExposureSignature> for SignatureJson<'a> {
     }
 }
 
-pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Failure> {
-    if *format == Format::Json {
-        let items = report.items.iter().map(|item| ItemJson {
+impl<'a> From<&'a Item> for ItemJson<'a> {
+    fn from(item: &'a Item) -> Self {
+        Self {
             item: &item.name,
             kind: item.kind().word(),
             state: item.state().word(),
@@ -88,7 +98,13 @@ pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Fa
             why: &item.reason,
             closed: item.closed.as_ref().map(Into::into),
             next: &item.remedy,
-        });
+        }
+    }
+}
+
+/// Prints a report in the format that `--format` or `--quiet` selects.
+pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Failure> {
+    if *format == Format::Json {
         let case = report.case.as_ref();
         return Ok(out::json(&ReportJson {
             subject: &report.subject,
@@ -100,11 +116,11 @@ pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Fa
             opened: case.and_then(|case| case.opened.as_ref()).map(Into::into),
             closed_at: case.and_then(|case| case.closed_at).map(human::rfc3339),
             notes: &report.notes,
-            items: items.collect(),
+            items: report.items.iter().map(Into::into).collect(),
         })?);
     }
-    report.notes.iter().for_each(|note| out::notice("note: ", note));
 
+    report.notes.iter().for_each(|note| out::notice("note: ", note));
     let rows = report.items.iter().map(|item| {
         plain_row(vec![
             item.name.clone(),
@@ -124,62 +140,26 @@ pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Fa
 /// Returns the whole report, with the items grouped by why they are listed.
 pub(super) fn page(report: &Report) -> Page {
     let mut page = Page::for_stdout();
-    page.entry(
-        Tone::Plain,
-        "Subject: ",
-        format!("{} {}", report.subject, report.node_id).trim_end(),
-    );
-    page.entry(
-        Tone::Plain,
-        "Cluster: ",
-        &format!("{}, as of {}", report.cluster_id, human::rfc3339_seconds(report.at)),
-    );
-    if !report.cut.is_empty() {
-        page.entry(Tone::Warning, "Access:  ", "not cut off yet");
-    }
-    page.entry(
-        Tone::Plain,
-        "Covers:  ",
-        "values that Coffer has, but not purged ones or logins to hosts",
-    );
-
-    if report.since != 0 {
-        page.entry(Tone::Plain, "Since:   ", &human::rfc3339_seconds(report.since));
-    }
-    if let Some(case) = &report.case {
-        let ExposureSignature { by, at, note } = case.opened.clone().unwrap_or_default();
-        let opened = human::rfc3339_seconds(at);
-        page.entry(
-            Tone::Plain,
-            "Case:    ",
-            &format!("case:{}, opened by {by} at {opened}", case.number),
-        );
-        if !note.is_empty() {
-            page.entry(Tone::Plain, "Reason:  ", &note);
-        }
-        if let Some(at) = case.closed_at {
-            let is_outdated = report.items.iter().any(|item| item.closed.is_none());
-            let remark = if is_outdated { ", but more has been exposed since" } else { "" };
-            page.entry(Tone::Plain, "Closed:  ", &(human::rfc3339_seconds(at) + remark));
-        }
-    }
-    report.notes.iter().for_each(|note| page.entry(Tone::Warning, "Note:    ", note));
+    append_header(&mut page, report);
 
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for item in &report.items {
+        let reason = item.reason.as_str();
         let group = match item.kind() {
-            ItemKind::Creation => (0, "Created or changed", ""),
-            ItemKind::Config => (0, "To review: ", item.reason.as_str()),
-            ItemKind::Secret | ItemKind::Duplicate => (2, "Secrets: ", item.reason.as_str()),
-            ItemKind::Certificates => (3, "Certificates: ", item.reason.as_str()),
-            _ => (1, "Cluster: ", item.reason.as_str()),
+            ItemKind::Creation => Group { order: 0, heading: "Created or changed", reason: "" },
+            ItemKind::Config => Group { order: 0, heading: "To review: ", reason },
+            ItemKind::Secret | ItemKind::Duplicate => {
+                Group { order: 2, heading: "Secrets: ", reason }
+            }
+            ItemKind::Certificates => Group { order: 3, heading: "Certificates: ", reason },
+            _ => Group { order: 1, heading: "Cluster: ", reason },
         };
         groups.entry(group).or_default().push(item);
     }
 
-    for ((_, heading, reason), items) in groups {
+    for (group, items) in groups {
         page.line(Tone::Plain, "");
-        page.entry(Tone::Plain, heading, reason);
+        page.entry(Tone::Plain, group.heading, group.reason);
         for item in items {
             append_item(&mut page, item);
         }
@@ -190,55 +170,95 @@ pub(super) fn page(report: &Report) -> Page {
     page
 }
 
+fn append_header(page: &mut Page, report: &Report) {
+    let subject = format!("{} {}", report.subject, report.node_id);
+    page.entry(Tone::Plain, "Subject: ", subject.trim_end());
+    let time = human::rfc3339_seconds(report.at);
+    page.entry(Tone::Plain, "Cluster: ", &format!("{}, as of {time}", report.cluster_id));
+    if !report.cut.is_empty() {
+        page.entry(Tone::Warning, "Access:  ", "not cut off yet");
+    }
+
+    let coverage = "values that Coffer has, but not purged ones or logins to hosts";
+    page.entry(Tone::Plain, "Covers:  ", coverage);
+    if report.since != 0 {
+        page.entry(Tone::Plain, "Since:   ", &human::rfc3339_seconds(report.since));
+    }
+
+    if let Some(case) = &report.case {
+        let ExposureSignature { by, at, note } = case.opened.clone().unwrap_or_default();
+        let opened = format!("opened by {by} at {}", human::rfc3339_seconds(at));
+        page.entry(Tone::Plain, "Case:    ", &format!("case:{}, {opened}", case.number));
+        if !note.is_empty() {
+            page.entry(Tone::Plain, "Reason:  ", &note);
+        }
+        if let Some(at) = case.closed_at {
+            let is_outdated = !open_items(report).is_empty();
+            let remark = if is_outdated { ", but more has been exposed since" } else { "" };
+            page.entry(Tone::Plain, "Closed:  ", &(human::rfc3339_seconds(at) + remark));
+        }
+    }
+
+    report.notes.iter().for_each(|note| page.entry(Tone::Warning, "Note:    ", note));
+}
+
 fn append_item(page: &mut Page, item: &Item) {
-    let is_open = item.closed.is_none();
-    page.span(if is_open { Tone::Warning } else { Tone::Good }, &format!("  {:11}", item.state()));
+    let tone = if item.closed.is_none() { Tone::Warning } else { Tone::Good };
+    page.span(tone, &format!("  {:11}", item.state()));
     page.span(Tone::Plain, format!("{}  {}", item.name, versions(&item.versions)).trim_end());
     if !item.read_versions.is_empty() {
         page.span(Tone::Bad, &format!("  (read {})", versions(&item.read_versions)));
     }
     page.line(Tone::Plain, "");
 
-    let remedy = match item.kind() {
-        _ if !is_open => "",
-        ItemKind::Creation => "to remove it: ",
-        _ if ["cluster:nodes", "cluster:settings"].contains(&item.name.as_str()) => {
-            "look for anything that you do not recognize: "
-        }
-        ItemKind::Key | ItemKind::Config | ItemKind::Gap | ItemKind::Access => "run: ",
-        _ if item.remedy.starts_with("coffer secret edit") => {
-            "rounds replace only its password; for its other fields: "
-        }
-        _ => "",
-    };
+    // The other kinds have their reason in the heading of their group.
+    if item.kind() == ItemKind::Creation {
+        append_detail(page, "", &item.reason);
+    }
+    append_detail(page, "held by ", &holders(item));
+    append_detail(page, "round: ", &item.round_problem);
+    if let Some(label) = remedy_label(item) {
+        append_detail(page, label, &item.remedy);
+    }
+    append_detail(page, "", &closure(item));
+}
 
-    let details = [
-        ("", if item.kind() == ItemKind::Creation { item.reason.as_str() } else { "" }),
-        ("held by ", &holders(item)),
-        ("round: ", &item.round_problem),
-        (remedy, if remedy.is_empty() { "" } else { &item.remedy }),
-        ("", &closure(item)),
-    ];
-    for (label, text) in details.into_iter().filter(|(_, text)| !text.is_empty()) {
+/// Appends a line below an item, unless `text` is empty.
+fn append_detail(page: &mut Page, label: &str, text: &str) {
+    if !text.is_empty() {
         page.entry(Tone::Faint, DETAIL_INDENT, &format!("{label}{text}"));
     }
 }
 
-/// Says how far a case is.
+/// Returns the words that introduce an item's command, or `None` if the report omits the command.
+fn remedy_label(item: &Item) -> Option<&'static str> {
+    match item.kind() {
+        _ if item.closed.is_some() => None,
+        ItemKind::Creation => Some("to remove it: "),
+        ItemKind::Key if is_one_of(item, &[ClusterKey::Nodes, ClusterKey::Settings]) => {
+            Some("look for anything that you do not recognize: ")
+        }
+        ItemKind::Key | ItemKind::Config | ItemKind::Gap | ItemKind::Access => Some("run: "),
+        _ if item.next_step() == NextStep::EditFields => {
+            Some("rounds replace only its password; for its other fields: ")
+        }
+        _ => None,
+    }
+}
+
+/// Prints how many items of a case are still open, and what to do next.
 pub(super) fn print_progress(report: &Report) -> io::Result<()> {
     let mut page = Page::for_stdout();
     append_next_steps(&mut page, report);
     if let Some(case) = &report.case {
-        page.line(
-            Tone::Plain,
-            &format!("For the whole report, run: coffer exposure case:{}", case.number),
-        );
+        let hint = format!("For the whole report, run: coffer exposure case:{}", case.number);
+        page.line(Tone::Plain, &hint);
     }
     page.print()
 }
 
+/// Says how many items are open, and which commands close them.
 fn append_next_steps(page: &mut Page, report: &Report) {
-    let open: Vec<_> = report.items.iter().filter(|item| item.closed.is_none()).collect();
     if report.items.is_empty() {
         let text = if report.notes.is_empty() {
             "No stored secret was exposed, and nothing was left behind."
@@ -246,129 +266,126 @@ fn append_next_steps(page: &mut Page, report: &Report) {
             "Nothing was found, within the limits of the notes above."
         };
         return page.line(Tone::Good, text);
-    } else if open.is_empty() {
-        let mut counts = BTreeMap::<_, usize>::new();
-        for item in &report.items {
-            *counts.entry(item.state().word()).or_default() += 1;
-        }
-        let counts: Vec<_> =
-            counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
-        return page.entry(
-            Tone::Good,
-            "",
-            &format!("Every item is closed: {}.", counts.join(", ")),
-        );
+    }
+
+    let open = open_items(report);
+    if open.is_empty() {
+        let text = format!("Every item is closed: {}.", count_by_state(&report.items));
+        return page.entry(Tone::Good, "", &text);
     }
 
     page.line(Tone::Heading, &format!("Open items: {} of {}", open.len(), report.items.len()));
-    let mut step = |text: &str, command: &str| {
-        page.entry(Tone::Plain, "  ", text);
-        page.line(Tone::Plain, &format!("      coffer {command}"));
-    };
+    if let Some(case) = &report.case
+        && case.closed_at.is_none()
+    {
+        return append_case_steps(page, case, &open);
+    }
 
-    let Some(case) = report.case.as_ref().filter(|case| case.closed_at.is_none()) else {
-        let since = (report.since != 0)
-            .then(|| format!(" --since {}", human::rfc3339_seconds(report.since)));
-        let command =
-            format!("exposure open {}{}", quoted(&report.subject), since.unwrap_or_default());
-        return step("To work through them, open a case before you rotate anything:", &command);
-    };
+    let mut command = format!("exposure open {}", quoted(&report.subject));
+    if report.since != 0 {
+        command = format!("{command} --since {}", human::rfc3339_seconds(report.since));
+    }
+    append_step(page, "To work through them, open a case before you rotate anything:", &command);
+}
 
+/// Counts items by state, as in "1 accepted, 2 confirmed".
+fn count_by_state(items: &[Item]) -> String {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for item in items {
+        *counts.entry(item.state().word()).or_default() += 1;
+    }
+    let counts: Vec<_> = counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
+    counts.join(", ")
+}
+
+/// Lists the steps that the open items of a case need, in the order in which to take them.
+fn append_case_steps(page: &mut Page, case: &ExposureCase, open: &[&Item]) {
     let case = format!("case:{}", case.number);
-    let has_kind = |kind| open.iter().any(|item| item.kind() == kind);
-    let needs = |command| open.iter().any(|item| item.remedy.starts_with(command));
-    if has_kind(ItemKind::Creation) {
-        step(
-            "First review what the subject created. Remove each item, or keep it:",
-            &format!("exposure adopt {case} ITEM"),
-        );
+    let confirm = format!("exposure confirm {case} ITEM");
+    let kinds: Vec<_> = open.iter().map(|item| item.kind()).collect();
+    let steps: Vec<_> = open.iter().map(|item| item.next_step()).collect();
+
+    // These come first, because they could pass the new values on to the subject.
+    if kinds.contains(&ItemKind::Creation) {
+        let text = "First review what the subject created. Remove each item, or keep it:";
+        append_step(page, text, &format!("exposure adopt {case} ITEM"));
     }
-    if has_kind(ItemKind::Config) {
-        step(
-            "Check that the subject has planted nothing in each config or variable, and confirm that:",
-            &format!("exposure confirm {case} ITEM"),
-        );
+    if kinds.contains(&ItemKind::Config) {
+        let text = "Check that the subject has planted nothing in each config or variable, and confirm that:";
+        append_step(page, text, &confirm);
     }
-    if has_kind(ItemKind::Key) {
-        step(
-            "Before the secrets, run the command of each 'cluster:' item, and confirm it:",
-            &format!("exposure confirm {case} ITEM"),
-        );
+    if kinds.contains(&ItemKind::Key) {
+        let text = "Before the secrets, run the command of each 'cluster:' item, and confirm it:";
+        append_step(page, text, &confirm);
     }
 
-    if has_kind(ItemKind::Certificates) || needs("coffer exposure rotate case:") {
-        step(
-            "Replace the scheduled secrets and the certificates:",
-            &format!("exposure rotate {case}"),
-        );
+    if kinds.contains(&ItemKind::Certificates) || steps.contains(&NextStep::StartRound) {
+        let text = "Replace the scheduled secrets and the certificates:";
+        append_step(page, text, &format!("exposure rotate {case}"));
     }
     if open.iter().any(|item| item.is_waiting) {
-        step(
-            "Restart the programs that a round waits for, or go on without them:",
-            &format!("exposure rotate --force {case}"),
-        );
+        let text = "Restart the programs that a round waits for, or go on without them:";
+        append_step(page, text, &format!("exposure rotate --force {case}"));
+    }
+    if steps.contains(&NextStep::StoreValue) {
+        let text = "Get a new value from the issuer of each exposed secret, and store it:";
+        append_step(page, text, "secret rotate NAME FILE");
+    }
+    if steps.contains(&NextStep::RestartHolders) {
+        let text = "Restart the programs that hold an old version. To see them all:";
+        append_step(page, text, "secret versions NAME");
     }
 
-    if needs("coffer secret rotate") {
-        step(
-            "Get a new value from the issuer of each exposed secret, and store it:",
-            "secret rotate NAME FILE",
-        );
+    let manual_steps = [NextStep::StoreValue, NextStep::RestartHolders, NextStep::Confirm];
+    if steps.iter().any(|step| manual_steps.contains(step)) {
+        append_step(page, "Once an old value is revoked, confirm that:", &confirm);
     }
-    if needs("coffer secret versions") {
-        step(
-            "Restart the programs that hold an old version. To see them all:",
-            "secret versions NAME",
-        );
+    if kinds.contains(&ItemKind::Key) || open.iter().any(|item| !item.versions.is_empty()) {
+        let text = "If a value is not sensitive, accept it instead:";
+        append_step(page, text, &format!("exposure accept {case} ITEM --reason TEXT"));
     }
+}
 
-    if ["coffer secret rotate", "coffer secret versions", "coffer exposure confirm"]
-        .into_iter()
-        .any(needs)
-    {
-        step(
-            "Once an old value is revoked, confirm that:",
-            &format!("exposure confirm {case} ITEM"),
-        );
-    }
-    if open.iter().any(|item| item.kind() == ItemKind::Key || !item.versions.is_empty()) {
-        step(
-            "If a value is not sensitive, accept it instead:",
-            &format!("exposure accept {case} ITEM --reason TEXT"),
-        );
-    }
+fn append_step(page: &mut Page, text: &str, command: &str) {
+    page.entry(Tone::Plain, "  ", text);
+    page.line(Tone::Plain, &format!("      coffer {command}"));
 }
 
 /// Says what a subject had, if anything. Call this once its access is cut, so that it cannot add
 /// anything afterward. An error does not fail the removal.
 pub(in crate::commands) async fn summarize(client: &Client, subject: &str) -> io::Result<()> {
+    let argument = quoted(subject);
     let report = match client.exposure(subject, None, true).await {
         Ok(report) => report,
         Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => return Ok(()),
         Err(_) => {
-            let subject = quoted(subject);
-            out::error_line(format_args!(
-                "cannot list what it had; run: coffer exposure {subject}"
-            ));
+            out::error_line(format!("cannot list what it had; run: coffer exposure {argument}"));
             return Ok(());
         }
     };
-    let title = &report.subject;
-    let open = || report.items.iter().filter(|item| item.closed.is_none());
-    // Every worker has these items, and most removals are routine.
-    if open().all(|item| {
-        !report.node_id.is_empty()
-            && (["cluster:nodes", "cluster:worker-token"].contains(&item.name.as_str())
-                || item.name.starts_with("join-token:"))
-    }) {
+
+    // Most removals of a worker are routine, and need no summary.
+    let open = open_items(&report);
+    let is_node = !report.node_id.is_empty();
+    if open.iter().all(|item| is_node && is_common_to_workers(item)) {
         return Ok(());
     }
+
     let mut page = Page::for_stdout();
+    append_summary(&mut page, &report.subject, &open);
+    report.notes.iter().for_each(|note| page.entry(Tone::Warning, "Note: ", note));
+    page.line(Tone::Plain, &format!("For details:     coffer exposure {argument}"));
+    page.line(Tone::Plain, &format!("To replace them: coffer exposure open {argument}"));
+    page.print()
+}
+
+/// Lists the names of what a subject had, and then what it left behind.
+fn append_summary(page: &mut Page, subject: &str, open: &[&Item]) {
     let mut list = |text: &str, matches: fn(&&Item) -> bool| {
-        let names: Vec<_> = open().filter(matches).map(|item| item.name.clone()).collect();
+        let names = names(open.iter().copied().filter(matches), NAMES_SHOWN);
         if !names.is_empty() {
-            page.entry(Tone::Plain, "", &format!("{title} {text}:"));
-            page.entry(Tone::Plain, "  ", &truncated_list(&names, NAMES_SHOWN));
+            page.entry(Tone::Plain, "", &format!("{subject} {text}:"));
+            page.entry(Tone::Plain, "  ", &names);
         }
     };
     list("is known to have read these secrets", |item| !item.read_versions.is_empty());
@@ -377,22 +394,35 @@ pub(in crate::commands) async fn summarize(client: &Client, subject: &str) -> io
     });
     list("had access to these parts of the cluster", |item| item.kind() == ItemKind::Key);
     list("may have written these configs and variables", |item| item.kind() == ItemKind::Config);
-    let left =
-        open().filter(|item| matches!(item.kind(), ItemKind::Creation | ItemKind::Certificates));
-    for (position, item) in left.enumerate() {
-        if position == 0 {
-            page.entry(
-                Tone::Plain,
-                "",
-                &format!("{title} leaves these behind. Each command removes one:"),
-            );
-        }
+
+    let mut leftovers = open.to_vec();
+    leftovers.retain(|item| matches!(item.kind(), ItemKind::Creation | ItemKind::Certificates));
+    if !leftovers.is_empty() {
+        let heading = format!("{subject} leaves these behind. Each command removes one:");
+        page.entry(Tone::Plain, "", &heading);
+    }
+    for item in leftovers {
         page.entry(Tone::Plain, &format!("  {}  ", item.name), &item.reason);
         page.line(Tone::Plain, &format!("      {}", item.remedy));
     }
-    report.notes.iter().for_each(|note| page.entry(Tone::Warning, "Note: ", note));
-    let subject = quoted(subject);
-    page.line(Tone::Plain, &format!("For details:     coffer exposure {subject}"));
-    page.line(Tone::Plain, &format!("To replace them: coffer exposure open {subject}"));
-    page.print()
+}
+
+/// Lists the names of the first `max` items, and counts the others.
+pub(super) fn names<'a>(items: impl IntoIterator<Item = &'a Item>, max: usize) -> String {
+    let names: Vec<_> = items.into_iter().map(|item| item.name.clone()).collect();
+    truncated_list(&names, max)
+}
+
+fn open_items(report: &Report) -> Vec<&Item> {
+    report.items.iter().filter(|item| item.closed.is_none()).collect()
+}
+
+/// Returns whether every worker has an item like this one, just because it joined.
+fn is_common_to_workers(item: &Item) -> bool {
+    is_one_of(item, &[ClusterKey::Nodes, ClusterKey::WorkerToken])
+        || item.creation_kind() == CreationKind::JoinToken
+}
+
+fn is_one_of(item: &Item, keys: &[ClusterKey]) -> bool {
+    keys.iter().any(|key| item.name == format!("cluster:{key}"))
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use coffer_core::exposure::matches_item;
 use coffer_core::limits::CASE_PATIENCE_SECS;
-use coffer_core::words::{quoted, truncated_list};
-use coffer_proto::v1::ItemState;
+use coffer_core::words::quoted;
+use coffer_proto::v1::{CreationKind, ItemState};
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES_SHOWN, change_items, report, request};
+use super::{NAMES_SHOWN, change_items, fail_if_refused, report, request};
 use crate::args::exposure::RotateArgs;
 use crate::client::Client;
 use crate::client::exposure::{Change, ChangeCaseRequest, Item};
@@ -21,36 +21,41 @@ use crate::out;
 use crate::progress::ProgressLine;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of names that fit in the progress line.
+const ROUNDS_SHOWN: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(CASE_PATIENCE_SECS);
 
 pub(super) async fn run(host: &Host, args: RotateArgs) -> Result<(), Failure> {
-    let before = Client::connect(host).await?.exposure(&args.case, None, false).await?;
-    let frozen = before.items.iter().filter(|item| {
-        item.state() == ItemState::Frozen
-            && ["service:", "volume:"].iter().any(|kind| item.name.starts_with(kind))
-    });
-    let frozen: Vec<_> = frozen.map(|item| item.name.clone()).collect();
-    if !frozen.is_empty() {
-        let list = truncated_list(&frozen, NAMES_SHOWN);
-        out::notice(
-            "warning: ",
-            &format!(
-                "the rounds do not wait for what is frozen, so the passwords in {list} will stop working. To avoid that, first run: coffer exposure adopt {} ITEM",
-                quoted(&args.case)
-            ),
-        );
-        confirm::proceed(host, args.yes, "frozen services and volumes may break")?;
-    }
+    confirm_frozen(host, &args).await?;
 
     let client = Client::connect(host).await?;
     let change = if args.force { Change::Force } else { Change::Rotate };
     let request = ChangeCaseRequest { items: args.items.clone(), ..request(change, &args.case) };
-    let (case, outcome) = change_items(&client, "Replacing", request).await?;
+    let response = change_items(&client, "Replacing", request).await?;
 
     if !args.detach {
-        follow(host, client, &case, &args).await?;
+        follow(host, client, &format!("case:{}", response.case), &args).await?;
     }
-    outcome
+    fail_if_refused(&response)
+}
+
+/// Asks before a rotation that would break frozen services and volumes.
+async fn confirm_frozen(host: &Host, args: &RotateArgs) -> Result<(), Failure> {
+    let mut items = Client::connect(host).await?.exposure(&args.case, None, false).await?.items;
+    items.retain(|item| {
+        item.state() == ItemState::Frozen && item.creation_kind() == CreationKind::Workload
+    });
+    if items.is_empty() {
+        return Ok(());
+    }
+
+    let text = format!(
+        "the rounds do not wait for what is frozen, so the passwords in {} will stop working. To avoid that, first run: coffer exposure adopt {} ITEM",
+        report::names(&items, NAMES_SHOWN),
+        quoted(&args.case)
+    );
+    out::notice("warning: ", &text);
+    confirm::proceed(host, args.yes, "frozen services and volumes may break")
 }
 
 /// Waits until the rounds have ended, and offers to force those that wait.
@@ -67,10 +72,8 @@ async fn follow(
 
     loop {
         let report = client.exposure(case, None, false).await?;
-        let rotating = report.items.iter().filter(|item| {
-            item.is_rotating && args.items.iter().any(|pattern| matches_item(pattern, &item.name))
-        });
-        let rotating: Vec<_> = rotating.collect();
+        let mut rotating: Vec<_> = report.items.iter().filter(|item| item.is_rotating).collect();
+        rotating.retain(|item| args.items.iter().any(|pattern| matches_item(pattern, &item.name)));
         if rotating.is_empty() {
             drop(progress);
             return Ok(report::print_progress(&report)?);
@@ -82,8 +85,8 @@ async fn follow(
             )));
         }
 
-        let names: Vec<_> = rotating.iter().map(|item| item.name.clone()).collect();
-        progress.show(&format!("Waiting for the rounds of {}", truncated_list(&names, 3)))?;
+        let names = report::names(rotating.iter().copied(), ROUNDS_SHOWN);
+        progress.show(&format!("Waiting for the rounds of {names}"))?;
 
         // Report one round at a time, because the others may move on during the question.
         if let Some(item) = next_stuck(&rotating, &mut problems, args.force) {
@@ -96,13 +99,13 @@ async fn follow(
                 && io::stdin().is_terminal()
                 && confirm::is_confirmed(host, question);
             progress = ProgressLine::on_stdout();
-            client = Client::connect(host).await?;
 
+            // Reconnect, since the connection may have closed during the prompt.
+            client = Client::connect(host).await?;
             if is_forced {
                 let items = vec![item.name.clone()];
                 let request = ChangeCaseRequest { items, ..request(Change::Force, case) };
-                let (_, outcome) = change_items(&client, "Forced", request).await?;
-                outcome?;
+                fail_if_refused(&change_items(&client, "Forced", request).await?)?;
             }
         }
 

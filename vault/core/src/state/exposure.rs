@@ -7,12 +7,14 @@ mod history;
 mod join_tokens;
 mod keys;
 mod reach;
+mod remedy;
 mod report;
 mod subjects;
 mod validity;
 mod values;
 mod variables;
 
+pub use remedy::{CreationKind, NextStep};
 pub use report::{Duplicates, Entry, Report};
 pub use validity::ReportValidity;
 pub use variables::VARIABLES_PREFIX;

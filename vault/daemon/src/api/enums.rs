@@ -9,9 +9,9 @@ use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::rotation::RoundStep;
 use coffer_core::service::holder::HolderState;
 use coffer_core::service::volume::{CopyState, HolderKind, OnRotation};
-use coffer_core::state::CertificateStatus;
 use coffer_core::state::command::ObjectKind;
 use coffer_core::state::event::EventAction;
+use coffer_core::state::{CertificateStatus, CreationKind, NextStep};
 use coffer_proto::v1;
 
 /// A state or kind that has an enum in the API.
@@ -38,6 +38,7 @@ to_wire! {
     CertificateStatus => CertStatus { Valid, Overdue, Replaced, Revoked, Expired, Untrusted }
     Class => ObjectKind { Secret, Config }
     CopyState => VolumeState { Failed, Retained, Down, Updating, Removing, Ready }
+    CreationKind => CreationKind { Workload, Credential, JoinToken }
     EventAction => EventAction { Create, Update, Remove }
     Health => CheckStatus { Passing, Warning, Critical }
     HolderKind => HolderKind { Task, Volume, Container, Unit }
@@ -47,6 +48,9 @@ to_wire! {
         Exposed, Active, Frozen, Held, Replaced, Disabled, Removed, Confirmed, Accepted, Adopted
     }
     KeyStatus => AcmeKeyStatus { Open, UsedUp, Expired, Closed, Suspended, Revoked }
+    NextStep => NextStep {
+        ForceRound, InspectRound, EditFields, StartRound, StoreValue, RestartHolders, Confirm
+    }
     OnRotation => OnRotation { Nothing, Signal, Restart }
     RoundStep => RoundStep { Idle, Waiting, Testing, Canary, Halted }
     Verdict => AccessRequestStatus { Approved, Denied, Withdrawn }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use coffer_pki::workload::Serial;
 
 use super::reach::{Reach, Route};
+use super::{CreationKind, NextStep};
 use crate::access::{Kind, Permissions, Verb};
 use crate::exposure::{
     Case, CaseAction, Item, ItemKind, ItemState, Reason, Signature, Span, Subject,
@@ -31,6 +32,9 @@ pub struct Entry {
     pub item: Item,
     /// The command that moves it forward. Empty once it is closed.
     pub remedy: String,
+    /// What `remedy` does. Only set for a secret, and for a key that awaits confirmation.
+    pub next_step: Option<NextStep>,
+    pub creation_kind: Option<CreationKind>,
     /// The holders of its versions, each with the name of its service or volume.
     pub holders: Vec<(String, Holder)>,
     /// The certificates that it stands for.
@@ -63,6 +67,8 @@ impl Entry {
         Self {
             item,
             remedy: remedy.into(),
+            next_step: None,
+            creation_kind: None,
             holders: Vec::new(),
             serials: Vec::new(),
             exposed_until: Timestamp::default(),
@@ -120,6 +126,7 @@ impl State {
             self.update_entry(entry, &reference, now);
             if entry.item.state.is_closed() {
                 entry.remedy.clear();
+                entry.next_step = None;
             }
         }
         Report { subject: subject.clone(), title, since, case: case.cloned(), entries }.sorted()
@@ -148,7 +155,8 @@ impl State {
             let reason = Reason::plain(leftover.description);
             let item = Item::new(&leftover.key, ItemKind::Creation, leftover.scope.into(), reason);
             let state = if leftover.is_frozen { ItemState::Frozen } else { ItemState::Active };
-            entries.push(Entry::new(Item { state, ..item }, leftover.remedy));
+            let entry = Entry::new(Item { state, ..item }, leftover.remedy);
+            entries.push(Entry { creation_kind: CreationKind::of(&leftover.creation), ..entry });
         }
         entries
     }
@@ -271,7 +279,8 @@ impl State {
     fn update_entry(&self, entry: &mut Entry, case: &str, now: Timestamp) {
         let item = &mut entry.item;
         if item.kind == ItemKind::Key && item.state == ItemState::Replaced {
-            entry.remedy = format!("coffer exposure confirm {case} {}", item.key);
+            entry.remedy = NextStep::Confirm.command(case, &item.key);
+            entry.next_step = Some(NextStep::Confirm);
         }
 
         let Some(id) = item.secret() else { return };
@@ -300,7 +309,10 @@ impl State {
             let note = "the rotation job has replaced it on the server";
             item.closed = Some(Signature::of_coffer(rotation.last_at.unwrap_or(now), note));
         }
-        entry.remedy = self.secret_remedy(item, case);
+
+        let step = self.next_step(item);
+        entry.remedy = step.command(case, &quoted(&item.scope));
+        entry.next_step = Some(step);
     }
 
     /// Returns the granted configs that the subject may have changed. A script or an address in one

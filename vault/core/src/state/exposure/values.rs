@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::NextStep;
 use super::reach::{MERGED, Reach, UNSURE};
 use crate::access::Kind;
 use crate::exposure::{
@@ -14,7 +15,6 @@ use crate::name::SecretName;
 use crate::secret::rotation::RoundStep;
 use crate::secret::{Class, Meta, Secret, Version};
 use crate::state::{Holder, State};
-use crate::words::quoted;
 
 const DESTROYED: &str = "the version was destroyed";
 
@@ -273,40 +273,41 @@ impl State {
         current.is_some_and(|version| item.versions.contains(&version.number))
     }
 
-    /// Returns the command that moves a secret's item forward. `case` refers to its case.
-    pub(super) fn secret_remedy(&self, item: &Item, case: &str) -> String {
-        let name = quoted(&item.scope);
+    /// Returns the step that moves a secret's item forward.
+    pub(super) fn next_step(&self, item: &Item) -> NextStep {
         let secret = item.secret().and_then(|id| self.of_class(Class::Secret).get(id));
         let is_exposed = item.state == ItemState::Exposed;
         let has_had_rounds = item.rounds_left == Some(0);
-        let current = secret.and_then(|secret| secret.current_version());
-        let is_object = current.is_some_and(|version| version.form.is_object());
 
         if let Some(secret) = secret
             && let Some(rotation) = secret.rotation()
         {
             if self.round_waits_for(secret).is_some() {
-                return format!("coffer exposure rotate --force {case} {name}");
+                return NextStep::ForceRound;
             }
             if rotation.step != RoundStep::Idle || rotation.failure.is_some() {
-                return format!("coffer secret inspect --pretty {name}");
+                return NextStep::InspectRound;
             }
+
             // Rounds replace only the password, so other fields need a person.
+            let is_object =
+                secret.current_version().is_some_and(|current| current.form.is_object());
             if has_had_rounds && is_exposed && is_object {
-                return format!("coffer secret edit {name}");
+                return NextStep::EditFields;
             }
+
             let job_can_disable = !has_had_rounds && rotation.schedule.job.is_some();
             if is_exposed || job_can_disable {
-                return format!("coffer exposure rotate {case}");
+                return NextStep::StartRound;
             }
         }
 
         if is_exposed {
-            format!("coffer secret rotate {name}")
+            NextStep::StoreValue
         } else if item.state == ItemState::Held && secret.is_some() {
-            format!("coffer secret versions {name}")
+            NextStep::RestartHolders
         } else {
-            format!("coffer exposure confirm {case} {name}")
+            NextStep::Confirm
         }
     }
 }

@@ -396,6 +396,8 @@ fn encode_entry(
         holder_count,
         closed: item.closed.as_deref().map(encode_signature),
         remedy: entry.remedy.clone(),
+        next_step: entry.next_step.map_or_default(|step| step.to_wire()),
+        creation_kind: entry.creation_kind.map_or_default(|kind| kind.to_wire()),
         is_rotating: state.is_rotating(item),
         is_waiting: blocker.is_some(),
         round_problem: blocker
