@@ -63,6 +63,8 @@ pub(crate) struct FakeState {
     pub(crate) node_updates: Vec<v1::UpdateNodeRequest>,
     /// Whether node list requests hang forever.
     pub(crate) node_list_hangs: bool,
+    /// The error with which to refuse the rollback of any secret or config.
+    pub(crate) rollback_refusal: Option<Status>,
 }
 
 fn pending_unlock_key(key: &str) -> v1::PendingUnlockKey {

@@ -3,6 +3,10 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
+
+use coffer_proto::ErrorReason;
+use tonic::Status;
 
 use crate::fake::Fake;
 use crate::support::{Run, Scratch, coffer, run};
@@ -370,6 +374,27 @@ fn pending_version_requires_activation() {
         let text = format!("{class} a has no version pending\n");
         assert_eq!(fake.run(&[class, "activate", "a"], b""), failed_run("", &text));
     }
+}
+
+#[test]
+#[ignore = "needs the script program: run .ci/run"]
+fn rollback_without_target_keeps_the_explanation() {
+    let fake = Fake::start();
+    fake.stdout_of(&["secret", "create", "a", "-"], b"one");
+    let explanation = "version 1 of secret 'a' is the result of a rollback, and there is no earlier version to go back to";
+    let refusal = ErrorReason::VersionNeeded.attach(Status::failed_precondition(explanation));
+    fake.state().rollback_refusal = Some(refusal);
+
+    // The command looks for a version to offer only on a terminal.
+    let coffer = env!("CARGO_BIN_EXE_coffer");
+    let line = format!("'{coffer}' -H 'unix://{}' secret rollback a", fake.socket().display());
+    let mut script = Command::new("script");
+    script.env("NO_COLOR", "1").args(["-qec", &line, "/dev/null"]);
+    let output = run(script, b"");
+
+    assert_eq!(output.code, Some(1), "{output:?}");
+    assert!(output.stdout.contains(explanation), "{output:?}");
+    assert!(!output.stdout.contains("[y/N]"), "{output:?}");
 }
 
 #[test]

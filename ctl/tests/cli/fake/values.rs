@@ -296,6 +296,10 @@ impl FakeService {
         request: v1::RollbackSecretsRequest,
     ) -> RpcResult<v1::RollbackSecretsResponse> {
         let mut state = self.state();
+        if let Some(refusal) = &state.rollback_refusal {
+            return Err(refusal.clone());
+        }
+
         let mut steps = Vec::new();
         for reference in &request.references {
             let stored = class.find(&mut state, reference)?;
