@@ -12,7 +12,8 @@ use crate::limits::VERIFY_DEADLINE;
 use crate::lines::LineFormat;
 use crate::{human, out};
 
-/// Prints a summary of each log, and fails if there are any problems.
+/// Prints a summary of each log, and fails if there are any problems. `since` holds the output of
+/// earlier runs of `coffer audit checkpoint`.
 pub(super) async fn verify(
     host: &Host,
     opens: bool,
@@ -22,6 +23,7 @@ pub(super) async fn verify(
     let format = LineFormat::parse(format)?;
     let lines = since.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty());
     let checkpoints: Vec<String> = lines.map(str::to_owned).collect();
+    // A script that lost its checkpoint must not get a result that looks like a successful check.
     if checkpoints.is_empty() && !since.is_empty() {
         return Err(Failure::new("--since is empty; pass the output of 'coffer audit checkpoint'"));
     }
@@ -41,7 +43,7 @@ pub(super) async fn verify(
             "First": log.first,
             "Last": log.last,
             "Records": record_count(log),
-            "Dropped": log.first.saturating_sub(1),
+            "Dropped": dropped_count(log),
             "Intact": log.is_intact,
         });
         out::line(format.render(&fields, || out::printable(&format_summary(log)))?)?;
@@ -53,31 +55,39 @@ pub(super) async fn verify(
     fail_with(&response.problems)
 }
 
+/// Returns the number of records before the oldest one that is left. Records are numbered from 1.
+fn dropped_count(log: &VerifiedLog) -> u64 {
+    log.first.saturating_sub(1)
+}
+
 fn record_count(log: &VerifiedLog) -> u64 {
     log.last.saturating_add(1).saturating_sub(log.first.max(1))
 }
 
+/// Says which records a log still has, and whether their hash chain is intact.
 fn format_summary(log: &VerifiedLog) -> String {
-    let VerifiedLog { hostname, log: name, first, first_at, last, is_intact, .. } = log;
     let retained = match record_count(log) {
         0 => "0 records".to_owned(),
         1 => "1 record".to_owned(),
-        count => format!("{count} records, {first} to {last}"),
+        count => format!("{count} records, {} to {}", log.first, log.last),
     };
-    let dropped = match first.saturating_sub(1) {
-        0 => String::new(),
-        count if *first_at == 0 || record_count(log) == 0 => {
-            format!("; {count} older records were dropped")
-        }
-        count => format!(
-            "; {count} from before {} were dropped",
-            human::rfc3339(*first_at - *first_at % 1_000_000_000)
-        ),
-    };
-    format!(
-        "{hostname} {name}: {retained}, {}{dropped}",
-        if *is_intact { "chain intact" } else { "CHAIN BROKEN" }
-    )
+    let chain = if log.is_intact { "chain intact" } else { "CHAIN BROKEN" };
+    let summary = format!("{} {}: {retained}, {chain}", log.hostname, log.log);
+
+    let dropped = dropped_count(log);
+    if dropped == 0 {
+        return summary;
+    }
+
+    let verb = if dropped == 1 { "was" } else { "were" };
+    let noun = if dropped == 1 { "record" } else { "records" };
+    let knows_oldest_time = log.first_at != 0 && record_count(log) > 0;
+    if knows_oldest_time {
+        let time = human::rfc3339_seconds(log.first_at);
+        format!("{summary}; {dropped} from before {time} {verb} dropped")
+    } else {
+        format!("{summary}; {dropped} older {noun} {verb} dropped")
+    }
 }
 
 pub(super) async fn checkpoint(host: &Host, format: JsonArgs) -> Result<(), Failure> {
@@ -111,6 +121,9 @@ mod tests {
                 true,
                 "9 records, 4 to 12, chain intact; 3 from before 1970-01-01T00:00:01Z were dropped",
             ),
+            (2, 1, true, "0 records, chain intact; 1 older record was dropped"),
+            (3, 2, true, "0 records, chain intact; 2 older records were dropped"),
+            (2, 2, true, "1 record, chain intact; 1 from before 1970-01-01T00:00:01Z was dropped"),
         ] {
             let hostname = "one".to_owned();
             let log = "reads".to_owned();

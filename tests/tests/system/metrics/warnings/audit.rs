@@ -96,10 +96,10 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     wait_until("old records have expired on every manager", || {
         nodes
             .iter()
-            .all(|node| coffer(node, "audit verify").stdout.matches("were dropped").count() >= 3)
+            .all(|node| coffer(node, "audit verify").stdout.matches(" dropped").count() >= 3)
     });
     let verified = coffer(other, "audit verify").assert_ok();
-    assert!(verified.contains("were dropped") && !verified.contains("CHAIN BROKEN"), "{verified}");
+    assert!(verified.contains(" dropped") && !verified.contains("CHAIN BROKEN"), "{verified}");
     let late_read = coffer(honest, &follow_command);
     assert!(
         late_read.code == Some(1) && late_read.stderr.contains("dropped before they were read"),
