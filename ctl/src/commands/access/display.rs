@@ -21,10 +21,8 @@ pub(super) fn expiry_cell(until: i64) -> String {
 
 /// Returns the UTC date of a timestamp, or `None` for 0.
 pub(super) fn day(time: i64) -> Option<String> {
-    human::rfc3339_seconds(time)
-        .split_once('T')
-        .filter(|_| time != 0)
-        .map(|(day, _)| day.to_owned())
+    let text = (time != 0).then(|| human::rfc3339_seconds(time))?;
+    text.split_once('T').map(|(day, _)| day.to_owned())
 }
 
 /// Converts an expiry to JSON, using `null` for no expiry.

@@ -1,7 +1,6 @@
 //! Text and JSON formatting of gained and lost permissions.
 
 use coffer_shared::wording::access::{format_permission, format_sample, objects};
-
 use serde_json::{Value, json};
 
 use super::display;
@@ -14,24 +13,18 @@ pub(super) fn format_effect(effect: &Effect) -> String {
     let verb = if effect.is_gain { "gain" } else { "lose" };
     let suffix = if identities.count == 1 { "s" } else { "" };
 
-    let from = match effect.from {
+    let mut period = match effect.from {
         None => String::new(),
+        // The effect is delayed, but its start is not disclosed.
         Some(0) => " once a broader binding expires".to_owned(),
         Some(from) => format!(" from {}", human::rfc3339_seconds(from)),
     };
-    let until = match effect.until {
-        until if until != 0 && effect.is_gain => {
-            format!(" until {}", human::rfc3339_seconds(until))
-        }
-        _ => String::new(),
-    };
+    if effect.is_gain && effect.until != 0 {
+        period = format!("{period} until {}", human::rfc3339_seconds(effect.until));
+    }
 
-    format!(
-        "{} {verb}{suffix} {}{from}{until}{}",
-        format_sample(&identities),
-        format_permission(effect),
-        objects(effect)
-    )
+    let subject = format_sample(&identities);
+    format!("{subject} {verb}{suffix} {}{period}{}", format_permission(effect), objects(effect))
 }
 
 /// Converts effects to JSON.

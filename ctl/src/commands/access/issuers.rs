@@ -67,7 +67,7 @@ async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
     let request = SetIssuerRequest { issuer: issuer.to_line() };
     Client::connect(host).await?.call(api::access::SET_ISSUER, request).await?;
     let Issuer { name, kind, .. } = issuer;
-    Ok(out::line(if kind == IssuerKind::Oidc {
+    let text = if kind == IssuerKind::Oidc {
         format!(
             "Added {name}. To give one of its groups access: coffer access grant {name}:GROUP ROLE NAMES\nUsers then run 'coffer login LINE --oidc', where LINE comes from 'coffer access login-line'."
         )
@@ -75,20 +75,25 @@ async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
         format!(
             "Added {name}. To give a program access: coffer access trust NAME {name} CLAIM=VALUE..."
         )
-    })?)
+    };
+    Ok(out::line(text)?)
 }
 
-/// Checks the settings here, even though the manager also does, so that a file that contains a
-/// private key is never sent.
+/// Builds an issuer from the flags. It is validated here as well as on the manager, so that a file
+/// that contains a private key is never sent.
 fn parse_issuer(args: AddIssuerArgs) -> Result<Issuer, Failure> {
-    let public_url = || HttpsUrl::parse(args.kind.public_url().unwrap_or_default());
-    let mut issuer = Issuer::new(args.name, args.kind, args.url.map_or_else(public_url, Ok)?);
+    let url = match args.url {
+        Some(url) => url,
+        None => HttpsUrl::parse(args.kind.public_url().unwrap_or_default())?,
+    };
+    let mut issuer = Issuer::new(args.name, args.kind, url);
     if let Some(file) = &args.keys {
         issuer.keys = Some(Arc::new(KeySet::parse(read(file)?.as_bytes())?));
     }
     issuer.ca = args.ca.as_deref().map(read_ca).transpose()?;
     issuer.is_private = args.private;
 
+    // `Issuer::set` parses these, exactly as it does on the manager.
     let mut settings = vec![
         ("audience", args.audience),
         ("id-claim", args.id_claim),
@@ -132,16 +137,19 @@ fn read(file: &Path) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
-    let keys = match (listed.keys, listed.error.as_str()) {
+/// Says how many signing keys an issuer has, where they came from, and what is wrong with them.
+fn keys_cell(listed: &ListedIssuer) -> String {
+    match (listed.keys, listed.error.as_str()) {
         (count, "") if listed.has_static_keys => format!("{count} given"),
         (count, error) if listed.has_static_keys => format!("{count} given: {error}"),
         (0, "") => "not fetched yet".to_owned(),
         (count, "") => format!("{count} fetched"),
         (0, error) => format!("none: {error}"),
         (count, error) => format!("{count} kept: {error}"),
-    };
+    }
+}
 
+fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
     let issuer = Issuer::parse(&listed.issuer)?;
     let client = issuer.client.as_ref();
     let required = issuer.required_claims.iter().map(|(name, value)| format!("{name}={value}"));
@@ -150,7 +158,7 @@ fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
         issuer.name.to_string(),
         issuer.kind.to_string(),
         issuer.url.to_string(),
-        keys,
+        keys_cell(listed),
         issuer.is_private.to_string(),
         if issuer.ca.is_some() { "own" } else { "system" }.to_owned(),
         client.map_or_default(|client| client.id.clone()),
@@ -162,7 +170,7 @@ fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
         client.is_some_and(|client| client.allows_device_flow).to_string(),
         issuer.id_claims.join(", "),
         required.collect::<Vec<_>>().join(", "),
-        client.map_or_else(|| format_duration(issuer.session_secs), |_| String::new()),
+        if client.is_none() { format_duration(issuer.session_secs) } else { String::new() },
     ];
     Ok(Row { cells, labels: Labels::new(), mark: "" })
 }

@@ -122,9 +122,8 @@ pub(super) async fn who(
         }
     }
     if is_truncated {
-        return Err(Failure::new(
-            "this list is truncated; run 'coffer access ls' to see all bindings",
-        ));
+        let text = "this list is truncated; run 'coffer access ls' to see all bindings";
+        return Err(Failure::new(text));
     }
     Ok(())
 }
@@ -132,13 +131,8 @@ pub(super) async fn who(
 fn holder_row(holder: PermissionHolder) -> Row {
     let source = via(&holder);
     let binding = holder.binding.unwrap_or_default();
-    let cells = vec![
-        holder.identity,
-        binding.role,
-        binding.names,
-        display::expiry_cell(binding.until),
-        source,
-    ];
+    let expires = display::expiry_cell(binding.until);
+    let cells = vec![holder.identity, binding.role, binding.names, expires, source];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 

@@ -43,18 +43,18 @@ pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failu
             let plan = plan(host, &PolicySource::read(&file.path)?).await?;
             out::progress(format.render(&plan_to_json(&plan), || format_plan(&plan))?)?;
             if exit_code && !plan.changes.is_empty() {
-                Err(Failure::silent(CODE_DIFFERS))
-            } else {
-                Ok(())
+                return Err(Failure::silent(CODE_DIFFERS));
             }
+            Ok(())
         }
         PolicyCommand::Apply { index, yes, file } => {
             apply(host, &PolicySource::read(&file.path)?, index, yes).await
         }
-        PolicyCommand::Test { file, tests } => test(
-            &PolicySource::read(&file.path)?,
-            tests.as_deref().map(PolicySource::read).transpose()?.as_ref(),
-        ),
+        PolicyCommand::Test { file, tests } => {
+            let policy = PolicySource::read(&file.path)?;
+            let tests = tests.as_deref().map(PolicySource::read).transpose()?;
+            test(&policy, tests.as_ref())
+        }
     }
 }
 
@@ -98,8 +98,8 @@ async fn export(host: &Host, scope: &[Names], format: JsonArgs) -> Result<(), Fa
 }
 
 fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failure> {
-    if let Some((name, line)) =
-        tests.and_then(|source| Some((&source.name, source.file.first_fact_line()?)))
+    if let Some(PolicySource { name, file, .. }) = tests
+        && let Some(line) = file.first_fact_line()
     {
         return Err(Failure::new(format_args!(
             "{name}: line {line}: a test file may contain only 'can' and 'cannot' lines"
@@ -128,10 +128,12 @@ async fn plan(host: &Host, source: &PolicySource) -> Result<PolicyPlan, Failure>
     Ok(Client::connect(host).await?.plan_policy(&source.text).await?)
 }
 
+/// Shows the plan for a policy file, and applies it. `reviewed_index` is the index of an earlier
+/// plan, which must still be current.
 async fn apply(
     host: &Host,
     source: &PolicySource,
-    index: Option<u64>,
+    reviewed_index: Option<u64>,
     yes: bool,
 ) -> Result<(), Failure> {
     let plan = plan(host, source).await?;
@@ -143,7 +145,7 @@ async fn apply(
         return Ok(());
     }
 
-    if index.is_some_and(|index| index != plan.index) {
+    if reviewed_index.is_some_and(|index| index != plan.index) {
         return Err(stale_plan_error());
     }
     if !plan.refusal.is_empty() {
@@ -165,6 +167,7 @@ async fn apply(
     let client = Client::connect(host).await?;
     let request = v1::ApplyPolicyRequest { file: source.text.clone(), index: plan.index };
     if let Err(error) = client.call(api::policy::APPLY, request).await {
+        // Plan again, to tell a concurrent change from other failures. It has its own exit code.
         let latest = client.plan_policy(&source.text).await;
         let is_stale =
             latest.is_ok_and(|latest| latest.index != plan.index && !latest.changes.is_empty());
@@ -191,20 +194,25 @@ fn stale_plan_error() -> Failure {
 }
 
 fn format_plan(plan: &PolicyPlan) -> String {
-    let mut parts = Vec::new();
+    let mut paragraphs = Vec::new();
     if !plan.changes.is_empty() {
         let mut effects: Vec<_> = plan.effects.iter().map(effects::format_effect).collect();
         if plan.has_more_effects {
             effects.push("... and more".to_owned());
         }
-        parts.push(plan.changes.iter().map(change_line).collect::<Vec<_>>().join("\n"));
-        parts.extend((!effects.is_empty()).then(|| effects.join("\n")));
+        paragraphs.push(plan.changes.iter().map(change_line).collect::<Vec<_>>().join("\n"));
+        if !effects.is_empty() {
+            paragraphs.push(effects.join("\n"));
+        }
     }
-    let refusal = (!plan.refusal.is_empty())
-        .then(|| format!("You are not allowed to apply this plan: {}", plan.refusal));
-    let notes = plan.notes.iter().cloned().chain(refusal).chain([summary(plan)]);
-    parts.push(notes.collect::<Vec<_>>().join("\n"));
-    parts.join("\n\n")
+
+    let mut notes = plan.notes.clone();
+    if !plan.refusal.is_empty() {
+        notes.push(format!("You are not allowed to apply this plan: {}", plan.refusal));
+    }
+    notes.push(summary(plan));
+    paragraphs.push(notes.join("\n"));
+    paragraphs.join("\n\n")
 }
 
 fn change_line(FactChange { before, after, .. }: &FactChange) -> String {

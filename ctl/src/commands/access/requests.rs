@@ -41,6 +41,7 @@ pub(super) async fn run(host: &Host, command: RequestCommand) -> Result<(), Fail
     }
 }
 
+/// Requests a role, and tells the requester who can approve it and how.
 async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     let RequestArgs { lasts_ns, reason, quiet, role, names } = args;
     let duration_secs = lasts_ns / human::NS_PER_SEC.unsigned_abs();
@@ -107,9 +108,8 @@ fn row(request: &AccessRequest) -> Row {
 /// the approval and explain why.
 async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     let requests = Client::connect(host).await?.requests().await?;
-    if let Some(request) =
-        requests.iter().find(|request| request.id == id.as_str() && is_open(request))
-    {
+    let pending = requests.iter().find(|request| request.id == id.as_str() && is_open(request));
+    if let Some(request) = pending {
         out::progress(format_request(request))?;
         // The approver usually pastes this command from the requester, so require confirmation
         // after showing what it grants.
@@ -123,13 +123,11 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
         }
     }
 
+    // Reconnect, since the connection may have closed during the prompt.
     let request = Client::connect(host).await?.close_request(id, Verdict::Approved).await?;
     let binding = request.binding.unwrap_or_default();
-    Ok(out::line(format_args!(
-        "{} is now {}.",
-        binding.identity,
-        display::format_binding(&binding)
-    ))?)
+    let role = display::format_binding(&binding);
+    Ok(out::line(format_args!("{} is now {role}.", binding.identity))?)
 }
 
 async fn close(host: &Host, id: ObjectId, verdict: Verdict) -> Result<(), Failure> {

@@ -43,6 +43,24 @@ enum RemoveError {
     TokenInsteadOfId,
 }
 
+impl RemoveError {
+    /// Returns the error for an argument that matches no ID. It never repeats a token's secret.
+    fn for_unknown(id: &str) -> Self {
+        if id.starts_with("coffer_") {
+            Self::TokenInsteadOfId
+        } else {
+            Self::NotFound(id.to_owned())
+        }
+    }
+}
+
+/// A login method that was just added.
+struct AddedLogin {
+    response: AddLoginResponse,
+    /// Tells the user what the program can now do.
+    permissions: String,
+}
+
 /// Runs a trust, token or issuer subcommand.
 pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failure> {
     match command {
@@ -56,47 +74,50 @@ pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failur
     }
 }
 
-/// Adds a login method for a program. Returns the manager's response and a summary of the program's
-/// permissions.
+/// Adds a login method for a program, along with the role that the flags ask for. That role expires
+/// at `until`, or never if it is 0.
 async fn add(
     host: &Host,
     args: &ProgramArgs,
     until: i64,
     method: NewLoginMethod,
-) -> Result<(AddLoginResponse, String), Failure> {
+) -> Result<AddedLogin, Failure> {
     let ProgramArgs { role, names, addr, yes, name } = args;
     let binding =
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, until));
 
     let needs_confirmation =
         names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
-    if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
+    if needs_confirmation && let Some(binding) = &binding {
         confirm_all_names(host, binding)?;
     }
 
+    // Look the identity up first, because adding the login creates it.
     let client = Client::connect(host).await?;
-    let addr = addr.clone().unwrap_or_default();
-    let login = AddLoginRequest {
+    let existing = find_identity(&client, name.as_str()).await?;
+    let request = AddLoginRequest {
         name: name.to_string(),
         binding: binding.clone(),
-        addr,
+        addr: addr.clone().unwrap_or_default(),
         method: Some(method),
     };
-    let existing =
-        client.identities().await?.into_iter().find(|identity| identity.name == name.as_str());
-    let shared_note = existing.as_ref().map(shared_permissions);
+    let response = client.call(api::access::ADD_LOGIN, request).await?;
 
-    let added = client.call(api::access::ADD_LOGIN, login).await?;
-    let Some(binding) = binding else {
-        let advice = || format!("To grant {name} a role: coffer access grant {name} ROLE NAMES");
-        return Ok((added, shared_note.unwrap_or_else(advice)));
-    };
+    let mut lines = Vec::new();
+    if let Some(binding) = &binding {
+        // Ignore errors from this dry run. A new token can be shown only once, and failing now
+        // would lose it.
+        let reach = client.grant(binding, true).await.as_ref().map_or_default(match_summary);
+        lines.push(format!("{name} is {}. {reach}", display::format_binding(binding)));
+    } else if existing.is_none() {
+        lines.push(format!("To grant {name} a role: coffer access grant {name} ROLE NAMES"));
+    }
+    lines.extend(existing.as_ref().map(shared_permissions));
+    Ok(AddedLogin { response, permissions: lines.join("\n") })
+}
 
-    // Ignore errors from this dry run. A new token can be shown only once, and failing now would
-    // lose it.
-    let reach = client.grant(&binding, true).await.as_ref().map_or_default(match_summary);
-    let summary = format!("{name} is {}. {reach}", display::format_binding(&binding));
-    Ok((added, [summary].into_iter().chain(shared_note).collect::<Vec<_>>().join("\n")))
+async fn find_identity(client: &Client, name: &str) -> Result<Option<Identity>, Failure> {
+    Ok(client.identities().await?.into_iter().find(|identity| identity.name == name))
 }
 
 /// Describes an existing identity's logins and roles. All logins of an identity have the same
@@ -115,48 +136,47 @@ fn shared_permissions(identity: &Identity) -> String {
     [first].into_iter().chain(facts).collect::<Vec<_>>().join("\n")
 }
 
+/// Lets a program log in with an issuer's JWTs, and prints how to configure it.
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?
         .with_renewals(args.renewable);
     let until = super::resolve_expiry(host, args.end).await?.unwrap_or(0);
-    let (added, permissions) =
-        add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
-
-    let ProgramArgs { name, names, role, .. } = &args.program;
-    let secret = names
-        .as_ref()
-        .map(Names::as_str)
-        .filter(|pattern| !pattern.ends_with('*'))
-        .unwrap_or("NAME");
+    let method = NewLoginMethod::Jwt(login.to_string());
+    let AddedLogin { response, permissions } = add(host, &args.program, until, method).await?;
 
     let client = Client::connect(host).await?;
-    let listed = client.call(api::access::LIST_ISSUERS, ListIssuersRequest {}).await?.issuers;
-    let mut issuers = listed
-        .iter()
-        .filter_map(|listed| Some((Issuer::parse(&listed.issuer).ok()?, listed.has_static_keys)));
-    let (issuer, has_static_keys) = issuers
-        .find(|(issuer, _)| issuer.name == *login.issuer())
-        .ok_or_else(|| Failure::new("the login was added, but its issuer has just been removed"))?;
-
-    // Say how the issuer is verified, because another admin may have added it under a well-known
-    // name but with custom keys or a custom CA.
-    let trust_note = match issuer.ca {
-        _ if has_static_keys => ", with keys supplied by an admin",
-        Some(_) => ", with a CA supplied by an admin",
-        None => "",
-    };
-
-    let command = match role {
-        Some(role) if !role.allows(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
-        Some(_) | None => {
-            format!("coffer exec --secret VALUE={} -- ./your-command", quoted(secret))
+    for listed in client.call(api::access::LIST_ISSUERS, ListIssuersRequest {}).await?.issuers {
+        let Ok(issuer) = Issuer::parse(&listed.issuer) else { continue };
+        if issuer.name != *login.issuer() {
+            continue;
         }
+
+        // Say how the issuer is verified, because another admin may have added it under a
+        // well-known name but with custom keys or a custom CA.
+        let trust_note = match issuer.ca {
+            _ if listed.has_static_keys => ", with keys supplied by an admin",
+            Some(_) => ", with a CA supplied by an admin",
+            None => "",
+        };
+        let job = job_instructions(&response, issuer.kind, &login, &args.program);
+        return Ok(out::line(format_args!(
+            "{} logs in with: {login}\nThe issuer is {}{trust_note}.\n{permissions}\n\n{job}",
+            args.program.name, issuer.url
+        ))?);
+    }
+    Err(Failure::new("the login was added, but its issuer has just been removed"))
+}
+
+/// Returns a command that a program could run with its new role.
+fn example_command(program: &ProgramArgs) -> String {
+    if program.role.is_some_and(|role| !role.allows(Verb::Read, Kind::Secret)) {
+        return "coffer service ls".to_owned();
+    }
+    let secret = match &program.names {
+        Some(names) if !names.as_str().ends_with('*') => names.as_str(),
+        _ => "NAME",
     };
-    let job = job_instructions(&added, issuer.kind, &login, name.as_str(), &command);
-    Ok(out::line(format_args!(
-        "{name} logs in with: {login}\nThe issuer is {}{trust_note}.\n{permissions}\n\n{job}",
-        issuer.url
-    ))?)
+    format!("coffer exec --secret VALUE={} -- ./your-command", quoted(secret))
 }
 
 /// Returns instructions for configuring a CI job or pod to log in with this kind of issuer.
@@ -164,13 +184,14 @@ fn job_instructions(
     added: &AddLoginResponse,
     kind: IssuerKind,
     jwt: &JwtLogin,
-    name: &str,
-    command: &str,
+    program: &ProgramArgs,
 ) -> String {
     let AddLoginResponse { line, audience, .. } = added;
+    let name = &program.name;
+    let command = example_command(program);
     let login = format!("coffer login {line} --as {name}");
-    let environment = jwt.claim("environment").map(|name| format!("environment: {name}\n    "));
-    let environment = environment.unwrap_or_default();
+    let environment =
+        jwt.claim("environment").map_or_default(|name| format!("environment: {name}\n    "));
 
     match kind {
         IssuerKind::GitHub => format!(
@@ -198,26 +219,17 @@ fn job_instructions(
 
 async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Failure> {
     let what = format!("a token for {}", args.program.name);
-    args.if_missing
-        .ensure(
-            what,
-            async || find_token(host, &args).await,
-            async || issue_token(host, &args).await,
-        )
-        .await
+    args.if_missing.ensure(what, || find_token(host, &args), || issue_token(host, &args)).await
 }
 
-/// Finds a token of the identity that has not expired.
+/// Finds the identity's unexpired token that is closest to what the flags ask for.
 async fn find_token(
     host: &Host,
     args: &CreateAccessTokenArgs,
 ) -> Result<Option<Existing<()>>, Failure> {
     let ProgramArgs { name, role, names, .. } = &args.program;
     let client = Client::connect(host).await?;
-    let identities = client.identities().await?;
-    let Some(identity) = identities.iter().find(|identity| identity.name == name.as_str()) else {
-        return Ok(None);
-    };
+    let Some(identity) = find_identity(&client, name.as_str()).await? else { return Ok(None) };
 
     let binding =
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, 0));
@@ -240,15 +252,19 @@ async fn find_token(
     })))
 }
 
+/// Creates a token, and prints its secret.
 async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Failure> {
     // Tokens must expire. Treat 'never' as the latest possible time, so that the manager rejects it
     // like any other expiry that is too far away.
-    let until = super::resolve_expiry(host, args.end)
-        .await?
-        .map_or(0, |end| if end == 0 { i64::MAX } else { end });
+    let until = match super::resolve_expiry(host, args.end).await? {
+        Some(0) => i64::MAX,
+        Some(until) => until,
+        // The manager chooses the default lifetime.
+        None => 0,
+    };
     let from = args.from.iter().map(ToString::to_string).collect();
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
-    let (added, permissions) = add(host, &args.program, 0, method).await?;
+    let AddedLogin { response: added, permissions } = add(host, &args.program, 0, method).await?;
 
     let secret = Zeroizing::new(added.token_secret);
     let token = added.token.unwrap_or_default();
@@ -293,28 +309,21 @@ async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
         let from =
             if token.from.is_empty() { "anywhere".to_owned() } else { token.from.join(", ") };
         let last_used = display::day(token.used_at).unwrap_or_else(|| "never".to_owned());
-        Row {
-            cells: vec![token.id, identity, expires, last_used, from],
-            labels: Labels::new(),
-            mark: "",
-        }
+        let cells = vec![token.id, identity, expires, last_used, from];
+        Row { cells, labels: Labels::new(), mark: "" }
     };
     let rows = tokens(&Client::connect(host).await?).await?.into_iter().map(to_row).collect();
     Listing { columns: TOKEN_COLUMNS, rows }.print(&format)
 }
 
+/// Revokes tokens, and says what each one had access to. Unknown IDs are reported at the end.
 async fn remove_tokens(host: &Host, ids: &[String], keep_acme_keys: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let tokens = tokens(&client).await?;
     let mut missing = Vec::new();
     for id in ids {
         let Some((name, _)) = tokens.iter().find(|(_, token)| token.id == *id) else {
-            let is_secret = id.starts_with("coffer_");
-            missing.push(if is_secret {
-                RemoveError::TokenInsteadOfId
-            } else {
-                RemoveError::NotFound(id.clone())
-            });
+            missing.push(RemoveError::for_unknown(id));
             continue;
         };
 

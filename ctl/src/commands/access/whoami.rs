@@ -23,9 +23,8 @@ pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Fa
     let format = LineFormat::parse(format)?;
     let caller = Client::connect(host).await?.who_am_i().await?;
     let context = host.context().map_or(LOCAL, |context| context.name.as_str());
-    Ok(out::line(
-        format.render(&caller_to_json(&caller, context), || format_caller(&caller, context))?,
-    )?)
+    let fields = caller_to_json(&caller, context);
+    Ok(out::line(format.render(&fields, || format_caller(&caller, context))?)?)
 }
 
 fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
@@ -35,30 +34,34 @@ fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
         name if caller.is_suspended => format!("{name} (suspended)"),
         name => name.to_owned(),
     };
-
-    let with_expiry = |text: &str, until: i64| match until {
-        0 => text.to_owned(),
-        until => format!("{text}, until {}", display::expiry_cell(until)),
-    };
-
-    let groups =
-        if caller.groups.is_empty() { "none".to_owned() } else { caller.groups.join(", ") };
     let limits = caller.limits.iter().map(|limit| {
-        format!(
-            "{} of {} {} left, one more every {} s",
-            limit.remaining, limit.burst, limit.operation, limit.every_secs
-        )
+        let interval = format!("one more every {} s", limit.every_secs);
+        format!("{} of {} {} left, {interval}", limit.remaining, limit.burst, limit.operation)
     });
-    let limits = if caller.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
+    let limits: Vec<_> = limits.collect();
 
-    format!(
-        "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRoles:     {}\nLimits:    {}",
-        with_expiry(&identity, caller.identity_until),
-        with_expiry(&caller.login, caller.session_until),
-        caller.cluster_id,
-        permissions(caller).join(NEXT_LINE),
-        limits.join(NEXT_LINE)
-    )
+    let lines = [
+        format!("Identity:  {}", with_expiry(&identity, caller.identity_until)),
+        format!("Login:     {}", with_expiry(&caller.login, caller.session_until)),
+        format!("Context:   {context} (cluster {})", caller.cluster_id),
+        format!("Groups:    {}", join_or_none(&caller.groups, ", ")),
+        format!("Roles:     {}", permissions(caller).join(NEXT_LINE)),
+        format!("Limits:    {}", join_or_none(&limits, NEXT_LINE)),
+    ];
+    lines.join("\n")
+}
+
+/// Appends an expiry, unless it is 0, which means never.
+fn with_expiry(text: &str, until: i64) -> String {
+    if until == 0 {
+        text.to_owned()
+    } else {
+        format!("{text}, until {}", display::expiry_cell(until))
+    }
+}
+
+fn join_or_none(items: &[String], separator: &str) -> String {
+    if items.is_empty() { "none".to_owned() } else { items.join(separator) }
 }
 
 fn permissions(caller: &WhoAmIResponse) -> Vec<String> {
@@ -99,6 +102,7 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let response = client.can_i(args.permission.parts(), args.identity.as_ref()).await?;
 
+    // Only the explanation of a denial needs the name, so avoid the extra call otherwise.
     let identity = match &args.identity {
         Some(identity) => identity.to_string(),
         None if response.allowed || !args.explain => String::new(),
@@ -109,12 +113,13 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     // Use `out::progress`, which ignores a closed pipe, so that the exit code always reflects the
     // result.
     if args.format.is_json() {
-        let allowed = response.allowed;
-        let services = &response.services;
+        let CanIResponse { allowed, services, .. } = &response;
         out::progress(json!({ "Allowed": allowed, "Explanation": reason, "Services": services }))?;
     } else {
         out::progress(if response.allowed { "yes" } else { "no" })?;
-        reason.into_iter().try_for_each(out::progress)?;
+        if let Some(reason) = reason {
+            out::progress(reason)?;
+        }
         if args.explain && !response.services.is_empty() {
             let services = response.services.join(", ");
             out::progress(format_args!("A new value would reach these services: {services}."))?;
@@ -124,17 +129,19 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     if response.allowed { Ok(()) } else { Err(Failure::silent(CODE_DENIED)) }
 }
 
+/// Names the binding that gives a permission, or says how `identity` could get one.
 fn explanation(
     response: &CanIResponse,
     (verb, kind, name): (Verb, Kind, &str),
     identity: &str,
 ) -> String {
-    match (&response.binding, response.allowed) {
-        (Some(binding), true) => {
-            return format!("{} is {}.", binding.identity, display::format_binding(binding));
-        }
-        (None, true) => return "Root on a manager always has full access.".to_owned(),
-        (_, false) => {}
+    if response.allowed {
+        return match &response.binding {
+            Some(binding) => {
+                format!("{} is {}.", binding.identity, display::format_binding(binding))
+            }
+            None => "Root on a manager always has full access.".to_owned(),
+        };
     }
 
     let Some(smallest_role) = response.roles.first() else {
@@ -143,15 +150,16 @@ fn explanation(
         );
     };
 
-    let (scope, names) = match (kind.has_names(), verb) {
-        (true, _) => (name, name),
-        (false, Verb::See) => ("any names", "PREFIX-*"),
-        (false, Verb::Read | Verb::Use | Verb::Write | Verb::Remove | Verb::Register) => ("*", "*"),
-    };
+    // Any binding is enough to see what has no name, such as a node. Other verbs need one on '*'.
+    let names = if kind.has_names() { name } else { "*" };
+    let needs_any_binding = !kind.has_names() && verb == Verb::See;
+    let scope = if needs_any_binding { "any names" } else { names };
+    let example = if needs_any_binding { "PREFIX-*" } else { names };
+
     let identity = if identity.is_empty() { "IDENTITY" } else { identity };
     let granters = response.granters.iter().map(String::as_str).chain(["root on a manager"]);
     format!(
-        "This requires one of these roles over {scope}: {}.\nWho can grant it: {}.\n\n    coffer access grant {identity} {smallest_role} '{names}'",
+        "This requires one of these roles over {scope}: {}.\nWho can grant it: {}.\n\n    coffer access grant {identity} {smallest_role} '{example}'",
         response.roles.join(", "),
         granters.collect::<Vec<_>>().join(", ")
     )

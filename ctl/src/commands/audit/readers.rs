@@ -1,7 +1,8 @@
 //! `coffer audit reads`: summarizes who read a value, with one line per reader and version.
 
-use coffer_core::name::Folded;
 use std::collections::{BTreeMap, BTreeSet};
+
+use coffer_core::name::Folded;
 
 use super::record;
 use crate::client::audit::{AuditQuery, AuditRecord, Part};
@@ -24,9 +25,15 @@ const COLUMNS: &[Column] = &[
 /// The maximum number of summary lines. Readers beyond this limit are grouped as `(others)`.
 const LINES_MAX: usize = 100_000;
 
-/// The key of a summary line: the reader, its node, the version (0 if unknown), and the kind of
-/// access.
-type Key = (String, String, u64, &'static str);
+/// What the records of one summary line have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    reader: String,
+    node: String,
+    /// 0 if unknown.
+    version: u64,
+    access: &'static str,
+}
 
 /// The number of accesses, and the times of the first and last one.
 struct Accesses {
@@ -58,7 +65,9 @@ pub(super) async fn summarize(
     while let Some(message) = stream.next().await? {
         match message {
             Some(Part::Record(record)) => summary.add(&record, &references),
-            Some(Part::Notice(text)) => drop(summary.gaps.insert(text)),
+            Some(Part::Notice(text)) => {
+                summary.gaps.insert(text);
+            }
             Some(Part::Missing(text)) => {
                 summary.gaps.insert(text);
                 outcome = Err(Failure::silent(1));
@@ -99,14 +108,16 @@ impl Summary {
         }
     }
 
+    /// Adds a record to its line for one version, or to the gaps if it reports lost records.
     fn count(&mut self, record: &AuditRecord, version: u64) {
         let mut reader = record::who(record);
         let node = record::host(record);
-        if let Some(open) = record.open.as_ref().filter(|open| !open.gap.is_empty()) {
-            let text =
-                format!("opens of v{version} by {reader} on {node} may be missing: {}", open.gap);
+        if let Some(open) = &record.open
+            && !open.gap.is_empty()
+        {
             if self.gaps.len() < LINES_MAX {
-                self.gaps.insert(text);
+                let opens = format!("opens of v{version} by {reader} on {node}");
+                self.gaps.insert(format!("{opens} may be missing: {}", open.gap));
             }
             return;
         }
@@ -117,20 +128,21 @@ impl Summary {
             Some("Copy") => "copied",
             _ => "read",
         };
-        if let Some(service) = record.objects.first().filter(|_| access == "granted") {
-            reader = format!(
-                "{reader} to service/{}",
-                if service.name.is_empty() { &service.id } else { &service.name }
-            );
+        // The record of a grant lists the service before its secrets.
+        if access == "granted"
+            && let Some(service) = record.objects.first()
+        {
+            let name = if service.name.is_empty() { &service.id } else { &service.name };
+            reader = format!("{reader} to service/{name}");
         }
 
-        let mut key = (reader, node, version, access);
+        let mut key = Key { reader, node, version, access };
         if self.lines.len() >= LINES_MAX && !self.lines.contains_key(&key) {
-            key = ("(others)".to_owned(), "-".to_owned(), version, access);
+            key = Key { reader: "(others)".to_owned(), node: "-".to_owned(), ..key };
         }
 
-        let none = Accesses { times: 0, first_at: record.at, last_at: record.at };
-        let line = self.lines.entry(key).or_insert(none);
+        let empty = Accesses { times: 0, first_at: record.at, last_at: record.at };
+        let line = self.lines.entry(key).or_insert(empty);
         line.times = line.times.saturating_add(record.times);
         line.first_at = line.first_at.min(record.at);
         line.last_at = line.last_at.max(record.at);
@@ -138,7 +150,7 @@ impl Summary {
 
     fn listing(&self, now: i64) -> Listing {
         let mut rows = Vec::new();
-        for ((reader, node, version, access), line) in &self.lines {
+        for (Key { reader, node, version, access }, line) in &self.lines {
             let cells = vec![
                 out::printable(reader),
                 out::printable(node),

@@ -1,6 +1,8 @@
 //! Formats an audit record as a table row or as `--format` fields. Records of API calls and of file
 //! opens use the same layout.
 
+use std::num::NonZeroU32;
+
 use coffer_shared::wording::audit::{has_no_caller, is_remote, notes, objects, outcome, service};
 pub(super) use coffer_shared::wording::audit::{host, who};
 use serde_json::{Value, json};
@@ -8,6 +10,9 @@ use serde_json::{Value, json};
 use crate::client::audit::AuditRecord;
 use crate::human;
 use crate::page::{Page, Tone, wrap};
+
+/// The `uid` of a record that covers several users, or whose user is unknown.
+const NO_UID: u32 = u32::MAX;
 
 pub(super) fn append_header(mut page: Page) -> Page {
     let text = match page.width() {
@@ -41,8 +46,13 @@ pub(super) fn append_row(mut page: Page, record: &AuditRecord) -> Page {
         page.entry(tone, INDENT, &lines[1..].join(" "));
     }
 
-    let mut details = Vec::from_iter(has_failed.then(|| outcome(record)));
-    if caller == "-" && !has_no_caller(record) && !is_remote(record) && record.uid != u32::MAX {
+    let mut details = Vec::new();
+    if has_failed {
+        details.push(outcome(record));
+    }
+    // The terminal has no UID column, so identify a local caller who has no name here.
+    let has_local_uid = !has_no_caller(record) && !is_remote(record) && record.uid != NO_UID;
+    if caller == "-" && has_local_uid {
         details.push(format!("uid {}", record.uid));
     }
     details.extend(notes(record));
@@ -69,12 +79,10 @@ fn format_plain(record: &AuditRecord) -> String {
     let [uid, pid] = match (record.uid, record.pid) {
         _ if has_no_caller(record) => ["-", "-"].map(str::to_owned),
         _ if is_remote(record) => ["remote", "-"].map(str::to_owned),
-        (u32::MAX, 0) if record.times == 1 && record.open.is_some() => {
-            ["-", "-"].map(str::to_owned)
-        }
-        (u32::MAX, 0) if record.times > 1 => ["several", "several"].map(str::to_owned),
+        (NO_UID, 0) if record.times == 1 && record.open.is_some() => ["-", "-"].map(str::to_owned),
+        (NO_UID, 0) if record.times > 1 => ["several", "several"].map(str::to_owned),
         (uid, 0) if record.times > 1 => [uid.to_string(), "several".to_owned()],
-        (u32::MAX, pid) if record.open.is_some() => ["-".to_owned(), pid.to_string()],
+        (NO_UID, pid) if record.open.is_some() => ["-".to_owned(), pid.to_string()],
         (uid, pid) => [uid, pid].map(|number| number.to_string()),
     };
     let mut rest = [vec![objects(record, ",")], notes(record)].concat();
@@ -84,12 +92,21 @@ fn format_plain(record: &AuditRecord) -> String {
     format_columns([&time, &who(record), &uid, &pid, call, &outcome(record), &rest.join("   ")])
 }
 
+/// Returns the fields of a record for `--format`.
 pub(super) fn fields(record: &AuditRecord) -> Value {
-    // Use null when there is no caller, since UID 0 would mean root.
-    let if_caller = |number: u32| (!has_no_caller(record)).then_some(number);
     let open = record.open.as_ref();
     let service = service(record);
     let object = record.objects.first();
+
+    // Use null when there is no caller, since UID 0 would mean root.
+    let has_caller = !has_no_caller(record);
+    // An object's version is 0 if the call concerned no particular one.
+    let versions: Vec<_> =
+        record.objects.iter().map(|object| NonZeroU32::new(object.version)).collect();
+    let version = match open {
+        Some(open) => json!(open.version),
+        None => json!(versions.first()),
+    };
 
     json!({
         "Source": record.source,
@@ -97,8 +114,8 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
         "Number": record.number,
         "Time": human::rfc3339_fixed(record.at),
         "Who": who(record),
-        "UID": if_caller(record.uid),
-        "PID": if_caller(record.pid),
+        "UID": has_caller.then_some(record.uid),
+        "PID": has_caller.then_some(record.pid),
         "Call": record.call,
         "Outcome": outcome(record),
         "Objects": record.objects.iter().map(|object| &object.id).collect::<Vec<_>>(),
@@ -122,8 +139,8 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
         "Task": open.map_or("", |open| &open.task),
         "Service": service.map_or("", |service| &service.id),
         "ServiceName": service.map_or("", |service| &service.name),
-        "Version": open.map(|open| open.version).or_else(|| object.map(|object| object.version.into()).filter(|number| *number != 0)),
-        "Versions": record.objects.iter().map(|object| (object.version != 0).then_some(object.version)).collect::<Vec<_>>(),
+        "Version": version,
+        "Versions": versions,
         "Reader": open.map_or("", |open| &open.reader),
         "Gap": open.map_or("", |open| &open.gap),
         "LoginUser": record.login_user,

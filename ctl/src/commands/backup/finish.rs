@@ -13,6 +13,7 @@ use crate::out;
 
 /// Lists the dormant nodes, and the warnings that `coffer status` shows until they are dealt with.
 pub(super) async fn print_remaining_steps(client: &Client) -> Result<(), Failure> {
+    // Without any of its flags, this request changes nothing.
     let request = FinishRestoreRequest::default();
     let nodes = client.call(api::backup::FINISH_RESTORE, request).await?.dormant_nodes;
     if !nodes.is_empty() {
@@ -29,11 +30,8 @@ pub(super) async fn print_remaining_steps(client: &Client) -> Result<(), Failure
 
     out::progress("\nLeft to do ('coffer status' repeats each item until it is done):")?;
     for warning in client.status().await?.warnings {
-        out::progress(format_args!(
-            "- {}\n  {}",
-            out::printable(&warning.text),
-            out::printable(&warning.hint)
-        ))?;
+        out::progress(format_args!("- {}", out::printable(&warning.text)))?;
+        out::progress(format_args!("  {}", out::printable(&warning.hint)))?;
     }
     Ok(())
 }
@@ -50,7 +48,7 @@ fn print_nodes(nodes: &[DormantNode]) -> io::Result<()> {
 }
 
 fn ask(host: &Host, question: &str, yes: bool) -> Result<(), Failure> {
-    if yes || io::stdin().is_terminal() && is_confirmed(host, question) {
+    if yes || (io::stdin().is_terminal() && is_confirmed(host, question)) {
         return Ok(());
     }
     Err(Failure::new("nothing was changed: confirm on a terminal, or pass --yes"))

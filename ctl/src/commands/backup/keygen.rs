@@ -17,12 +17,14 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
         return Err(BackupError::KeyOnTerminal.into());
     }
 
+    // Keep the private key out of core dumps, and away from debuggers.
     coffer_memory::harden();
     let mut target = Target::create(path)?;
     #[expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
     let identity = age::x25519::Identity::generate();
     let recipient = identity.to_public();
 
+    // Write the key on its own, since formatting it into a line would leave an unwiped copy.
     target.write(format!("# public key: {recipient}\n").as_bytes())?;
     target.write(identity.to_string().expose_secret().as_bytes())?;
     target.write(b"\n")?;
