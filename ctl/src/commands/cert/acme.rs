@@ -49,13 +49,7 @@ pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure
     match command {
         AcmeCommand::Create(args) => {
             let what = "an ACME key for these names";
-            args.if_missing
-                .ensure(
-                    what,
-                    async || find(&client, &args).await,
-                    async || create(&client, &args).await,
-                )
-                .await
+            args.if_missing.ensure(what, || find(&client, &args), || create(&client, &args)).await
         }
         AcmeCommand::Ls { list } => {
             let format = Format::parse(list.format.as_deref(), list.quiet)?;
@@ -64,35 +58,29 @@ pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure
         }
         AcmeCommand::Resume { ids } => {
             for_each::run_and_print(&ids, async |id| {
-                client
-                    .call(api::acme_keys::RESUME, ResumeAcmeKeyRequest { id: id.to_owned() })
-                    .await
+                let request = ResumeAcmeKeyRequest { id: id.to_owned() };
+                client.call(api::acme_keys::RESUME, request).await
             })
             .await
         }
         AcmeCommand::Rm { ids } => {
             for_each::run_and_print(&ids, async |id| {
-                client
-                    .call(api::acme_keys::REMOVE, RemoveAcmeKeyRequest { id: id.to_owned() })
-                    .await
+                let request = RemoveAcmeKeyRequest { id: id.to_owned() };
+                client.call(api::acme_keys::REMOVE, request).await
             })
             .await
         }
     }
 }
 
-/// Finds a key for the same names that accepts accounts, or whose accounts work.
+/// Finds the usable key for the same names that is closest to what the flags ask for.
 async fn find(client: &Client, args: &CreateAcmeKeyArgs) -> Result<Option<Existing<()>>, Failure> {
     let service = args.service.as_deref().unwrap_or_default();
     let spec = KeySpec::parse(&args.profile, service, &args.dns, &args.ip, args.uses);
     let names = spec.map_err(Failure::new)?.names();
 
     let mut keys = client.acme_keys().await?;
-    keys.retain(|key| {
-        let is_in_use = key.uses > 0
-            && !matches!(key.status(), AcmeKeyStatus::Revoked | AcmeKeyStatus::Suspended);
-        (key.status() == AcmeKeyStatus::Open || is_in_use) && is_same_set(&key.names, &names)
-    });
+    keys.retain(|key| is_usable(key) && is_same_set(&key.names, &names));
 
     // Any shorter time may be what is left of the requested lifetime.
     let now = Timestamp::from_nanos(client.who_am_i().await?.now.unsigned_abs());
@@ -109,6 +97,16 @@ async fn find(client: &Client, args: &CreateAcmeKeyArgs) -> Result<Option<Existi
     })))
 }
 
+/// Returns whether a key accepts new accounts, or has accounts that still work.
+fn is_usable(key: &AcmeKey) -> bool {
+    match key.status() {
+        AcmeKeyStatus::Open => true,
+        AcmeKeyStatus::Revoked | AcmeKeyStatus::Suspended => false,
+        _ => key.uses > 0,
+    }
+}
+
+/// Creates a key, and prints what an ACME client needs to register with it.
 async fn create(client: &Client, args: &CreateAcmeKeyArgs) -> Result<(), Failure> {
     let CreateAcmeKeyArgs { profile, service, dns, ip, uses, ttl: ttl_secs, format, .. } =
         args.clone();

@@ -74,6 +74,7 @@ pub(super) async fn run(host: &Host, args: AuthorityArgs) -> Result<(), Failure>
 }
 
 async fn rotate(host: &Host, client: &Client, args: &RotateAuthorityArgs) -> Result<(), Failure> {
+    // Each flag selects a step. Without one, only the signing CA is replaced.
     let steps = [
         (args.root, CertRotation::Root),
         (args.compromised, CertRotation::Compromised),
@@ -93,18 +94,19 @@ async fn rotate(host: &Host, client: &Client, args: &RotateAuthorityArgs) -> Res
 
     let request = RotateCertAuthorityRequest { step: step.into() };
     let status = client.call(api::cert_authority::ROTATE, request).await?;
-    Ok(match step {
-        CertRotation::Signer => out::progress("Replaced the signing CA. The root is unchanged."),
-        CertRotation::Abort => out::progress("Aborted the rotation. The root is unchanged."),
+    match step {
+        CertRotation::Signer => out::progress("Replaced the signing CA. The root is unchanged.")?,
+        CertRotation::Abort => out::progress("Aborted the rotation. The root is unchanged.")?,
         CertRotation::Compromised => out::progress(format_args!(
             "Replaced the root without a transition. Tasks are getting new certificates.\n\
             Restart the programs that are not notified, and reissue all other certificates.\n\
             {UPDATE_CLIENTS}"
-        )),
+        ))?,
         CertRotation::Root | CertRotation::Continue | CertRotation::Finish => {
-            return follow(client, status, args.detach).await;
+            follow(client, status, args.detach).await?;
         }
-    }?)
+    }
+    Ok(())
 }
 
 async fn import(
@@ -150,9 +152,10 @@ async fn watch(
 ) -> Result<CertAuthorityStatus, Failure> {
     let mut progress = ProgressLine::on_stdout();
     let mut last_heading = None;
-    while let Some((heading, _)) = phase_texts(status.phase()) {
-        if last_heading.replace(heading) != Some(heading) {
+    while let Some(heading) = phase_heading(status.phase()) {
+        if last_heading != Some(heading) {
             out::progress(heading)?;
+            last_heading = Some(heading);
         }
         if status.needs_operator {
             break;
@@ -160,8 +163,10 @@ async fn watch(
         if let Some(first) = status.waiting_for.first() {
             progress.show(&format!("waiting ({} left): {first}", status.waiting_count))?;
         }
+
         sleep(POLL_INTERVAL).await;
         match client.cert_authority().await {
+            // The rotation outlasts an election or a restart, so keep watching.
             Err(CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
                 progress.show("waiting for the managers")?;
             }
@@ -177,18 +182,14 @@ fn print(status: &CertAuthorityStatus) -> Result<(), Failure> {
     }
 
     let mut rows = vec![["KIND", "STATUS", "EXPIRES", "SUBJECT"].map(String::from).to_vec()];
-    rows.extend(status.cas.iter().map(|ca| {
-        vec![
-            kind(ca).to_owned(),
-            ca.state().to_string(),
-            format_relative_time(ca.expires_at),
-            ca.subject.clone(),
-        ]
-    }));
+    for ca in &status.cas {
+        let expires = format_relative_time(ca.expires_at);
+        rows.push(vec![kind(ca).to_owned(), ca.state().to_string(), expires, ca.subject.clone()]);
+    }
 
     let mut page = Page::for_stdout();
     table::append(&mut page, &rows);
-    if let Some((heading, _)) = phase_texts(status.phase()) {
+    if let Some(heading) = phase_heading(status.phase()) {
         page.line(Tone::Plain, "");
         page.line(Tone::Heading, heading);
     }
@@ -198,7 +199,19 @@ fn print(status: &CertAuthorityStatus) -> Result<(), Failure> {
 
 /// Appends what the current phase is waiting for, and what the operator can do about it.
 fn append_blockers(page: &mut Page, status: &CertAuthorityStatus) {
-    let Some((_, advice)) = phase_texts(status.phase()) else { return };
+    let advice = match status.phase() {
+        Phase::None => return,
+        Phase::Distributing => {
+            "Update external clients with the output of 'coffer cert roots', and restart the\n\
+            programs that are not notified. Then run:\n  coffer cert ca rotate --continue"
+        }
+        Phase::Reissuing => {
+            "The rotation ends when the old root's certificates are no longer in use.\n\
+            Replace them and revoke the old ones, or stop trusting them now with:\n  \
+            coffer cert ca rotate --finish"
+        }
+    };
+
     if !status.waiting_for.is_empty() {
         page.line(Tone::Plain, "Waiting for:");
     }
@@ -214,21 +227,16 @@ fn append_blockers(page: &mut Page, status: &CertAuthorityStatus) {
     }
 }
 
-/// Returns a phase's heading, and the hint to show if it cannot finish automatically.
-fn phase_texts(phase: Phase) -> Option<(&'static str, &'static str)> {
+/// Describes a phase of a root rotation. Returns `None` if no rotation is running.
+fn phase_heading(phase: Phase) -> Option<&'static str> {
     match phase {
         Phase::None => None,
-        Phase::Distributing => Some((
-            "Phase 1 of 2, distributing: both roots are trusted, and the old one issues.",
-            "Update external clients with the output of 'coffer cert roots', and restart the\n\
-            programs that are not notified. Then run:\n  coffer cert ca rotate --continue",
-        )),
-        Phase::Reissuing => Some((
-            "Phase 2 of 2, reissuing: both roots are trusted, and the new one issues.",
-            "The rotation ends when the old root's certificates are no longer in use.\n\
-            Replace them and revoke the old ones, or stop trusting them now with:\n  \
-            coffer cert ca rotate --finish",
-        )),
+        Phase::Distributing => {
+            Some("Phase 1 of 2, distributing: both roots are trusted, and the old one issues.")
+        }
+        Phase::Reissuing => {
+            Some("Phase 2 of 2, reissuing: both roots are trusted, and the new one issues.")
+        }
     }
 }
 

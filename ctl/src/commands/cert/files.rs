@@ -29,9 +29,8 @@ impl Destination {
         let mut destination = Self { path: path.to_owned(), directory, is_new, drafts: Vec::new() };
         for (name, mode) in FILES {
             let draft = destination.create_draft(name, mode, may_replace);
-            destination
-                .drafts
-                .push(draft.map_err(|error| WriteError::new(&path.join(name), &error))?);
+            let draft = draft.map_err(|error| WriteError::new(&path.join(name), &error))?;
+            destination.drafts.push(draft);
         }
         Ok(destination)
     }

@@ -16,11 +16,13 @@ use crate::host::Host;
 use crate::page::{Page, Tone};
 use crate::{out, random};
 
+/// Generates a key here, has the cluster certify it, and saves both.
 pub(super) async fn issue(host: &Host, args: IssueArgs) -> Result<(), Failure> {
     let destination = Destination::prepare(&args.output, args.force)?;
     let generated = NewKey::generate(args.key, &random::source())?;
     let (cert, response) = request(host, generated.csr.into_bytes(), args.request).await?;
 
+    // Never replace working files with a certificate that does not fit the key.
     if Summary::from_pem(&response.chain).is_none_or(|leaf| leaf.key != generated.public.digest()) {
         return Err(CallError::InvalidResponse("the certificate's key differs".to_owned()).into());
     }

@@ -80,19 +80,9 @@ pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Fail
         ProfileCommand::Create { dns, ip, settings, if_missing, name } => {
             let profile = CertProfile { name: name.clone(), dns, ip, ..CertProfile::default() };
             let profile = with_settings(profile, settings);
-
-            let create = async || {
-                let request =
-                    PutCertProfileRequest { profile: Some(profile.clone()), expected: None };
-                client.call(api::cert_profiles::PUT, request).await?;
-                Ok(())
-            };
+            let what = format!("profile {name}");
             if_missing
-                .ensure(
-                    format!("profile {name}"),
-                    async || compare(&client, &profile).await,
-                    create,
-                )
+                .ensure(what, || compare(&client, &profile), || create(&client, &profile))
                 .await?;
             Ok(out::progress(name)?)
         }
@@ -113,6 +103,12 @@ pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Fail
             .await
         }
     }
+}
+
+async fn create(client: &Client, profile: &CertProfile) -> Result<(), Failure> {
+    let request = PutCertProfileRequest { profile: Some(profile.clone()), expected: None };
+    client.call(api::cert_profiles::PUT, request).await?;
+    Ok(())
 }
 
 /// Compares a requested profile with the one of its name, whose defaults are filled in.

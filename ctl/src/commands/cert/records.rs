@@ -77,10 +77,9 @@ pub(super) async fn list(
 ) -> Result<(), Failure> {
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
     parse_filters(&filter.filters, &FILTERS)?;
-    let [name, profile, service] = FILTERS.map(|key| filter_value(filter, key));
-    let name = name?;
-    let profile = profile?;
-    let service = service?;
+    let name = filter_value(filter, "name")?;
+    let profile = filter_value(filter, "profile")?;
+    let service = filter_value(filter, "service")?;
     let query = ListCertsRequest { after: String::new(), all: include_all, name, profile, service };
     let certs = Client::connect(host).await?.list_certs(&query).await?;
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)
@@ -109,16 +108,16 @@ pub(super) async fn revoke(
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     if !yes && io::stdin().is_terminal() {
-        for serial in serials.iter().filter(|_| !is_unlisted) {
-            let cert = client.inspect_cert(serial).await?;
-            out::error_line(format_args!(
-                "{serial}: {} ({})",
-                cert.names.join(", "),
-                cert.requester
-            ));
+        // An unlisted certificate has no record to show.
+        if !is_unlisted {
+            for serial in serials {
+                let Cert { names, requester, .. } = client.inspect_cert(serial).await?;
+                out::error_line(format_args!("{serial}: {} ({requester})", names.join(", ")));
+            }
         }
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
+
     for_each::run_and_print(serials, async |serial| {
         let request = RevokeCertRequest {
             serial: serial.to_owned(),
@@ -138,16 +137,11 @@ pub(super) async fn revoke_requester(
     yes: bool,
 ) -> Result<(), Failure> {
     if !yes && io::stdin().is_terminal() {
-        confirm::ask(
-            host,
-            &format!("Revoke every certificate of {requester}? This cannot be undone."),
-        )?;
+        let question = format!("Revoke every certificate of {requester}? This cannot be undone.");
+        confirm::ask(host, &question)?;
     }
-    let request = RevokeCertRequest {
-        reason,
-        requester: requester.to_owned(),
-        ..RevokeCertRequest::default()
-    };
+    let request =
+        RevokeCertRequest { reason, requester: requester.to_owned(), ..Default::default() };
     Client::connect(host).await?.call(api::certs::REVOKE, request).await?;
     Ok(out::progress(format_args!("Revoked the certificates of {requester}."))?)
 }

@@ -55,14 +55,18 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
         ));
     }
 
-    certs.retain(|cert| format != Format::Ids || !cert.serial.is_empty());
+    // A task that is still waiting for its certificate has no serial to print.
+    if format == Format::Ids {
+        certs.retain(|cert| !cert.serial.is_empty());
+    }
     certs.sort_by(|a, b| natural_order::compare(&a.task, &b.task));
 
-    let explained = certs
-        .iter()
-        .filter(|cert| format == Format::Table && !cert.reason.is_empty() && cert.error.is_empty());
+    let explained = certs.iter().filter(|cert| !cert.reason.is_empty() && cert.error.is_empty());
     let reasons: BTreeSet<_> = explained.map(|cert| cert.reason.clone()).collect();
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)?;
+    if format != Format::Table {
+        return Ok(());
+    }
 
     let mut page = Page::for_stdout();
     for reason in reasons.iter().take(REASONS_SHOWN) {
@@ -71,6 +75,7 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
     Ok(page.print()?)
 }
 
+/// Renews the certificates of a service or volume, and waits until its tasks have switched.
 pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let request = RenewCertsRequest { service: service.to_owned() };
@@ -79,20 +84,19 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
         return Ok(out::progress(service)?);
     }
 
-    let (grants, is_volume) = match client.inspect_service(service).await {
-        Ok(service) => (service.spec.task.certificates.clone(), false),
-        // The grants matter only for their signals and commands, which a volume does not have.
-        Err(error) => {
-            client.inspect_volume(service).await.map(|_| (Vec::new(), true)).or(Err(error))?
-        }
-    };
+    let inspected = client.inspect_service(service).await;
+    let is_volume = inspected.is_err() && client.inspect_volume(service).await.is_ok();
+    // The grants matter only for their signals and commands, which a volume does not have.
+    let grants = if is_volume { Vec::new() } else { inspected?.spec.task.certificates.clone() };
 
     let before = client.task_certs(service).await?.certs;
     client.call(api::certs::RENEW, request).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
 
+    // A task that is missing from a truncated list may still be running.
     let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();
-    if let Some(stopped) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id))
+    if omitted == 0
+        && let Some(stopped) = before.iter().find(|old| !running.contains(&old.task_id))
     {
         return Err(Failure::new(format_args!(
             "task {} stopped during the renewal. Its node may have restarted, or its program may not handle the signal sent on renewal; see 'coffer service ps {service}'",
@@ -108,13 +112,12 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     out::progress(format_args!("{service}: {renewed} of {total} certificates renewed"))?;
 
     if is_volume {
-        out::progress(format_args!(
-            "To see which holders have reloaded, run 'coffer volume ps {service}'."
-        ))?;
+        let hint = format!("To see which holders have reloaded, run 'coffer volume ps {service}'.");
+        out::progress(hint)?;
     } else if switched.iter().any(|cert| !cert.is_loaded) {
-        out::progress(format_args!(
-            "{service} has no signal= or exec=. Restart it to load the certificate."
-        ))?;
+        let hint =
+            format!("{service} has no signal= or exec=. Restart it to load the certificate.");
+        out::progress(hint)?;
     }
 
     exit::combine_errors(failed.into_iter().map(NotSwitched).collect()).map_err(|failure| {
@@ -161,7 +164,8 @@ async fn wait(
         let is_settled = |cert: &&TaskCert| has_switched(cert, grants) || has_failed(cert, before);
         let settled = certs.iter().filter(is_settled).count();
         if settled > max_settled {
-            (max_settled, progressed_at) = (settled, Instant::now());
+            max_settled = settled;
+            progressed_at = Instant::now();
         }
         if settled == certs.len() || progressed_at.elapsed() >= STALL_TIMEOUT {
             return Ok(response);

@@ -142,11 +142,8 @@ impl Daemon {
         let log = fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = text.lines().collect();
-        match lines.len().checked_sub(LAST_LINES) {
-            Some(skipped) => lines.into_iter().skip(skipped).collect::<Vec<_>>().join("\n"),
-            None if lines.is_empty() => "(nothing)".to_owned(),
-            None => lines.join("\n"),
-        }
+        let start = lines.len().saturating_sub(LAST_LINES);
+        if lines.is_empty() { "(nothing)".to_owned() } else { lines[start..].join("\n") }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
@@ -77,44 +77,54 @@ const STEPS: &[Step] = &[
 /// contexts.
 pub(super) async fn run(host: &Host, home: &Path, has_fuse: bool) -> Result<(), Failure> {
     for step in STEPS {
-        let (command, expected_code, text, count) = match *step {
-            Say(text) => {
-                out::line(format_args!("\n{text}"))?;
-                continue;
+        match *step {
+            Say(text) => out::line(format_args!("\n{text}"))?,
+            Run(command) => show(host, home, command, 0, |_| true).await?,
+            Fail(command) => show(host, home, command, 1, |_| true).await?,
+            Await(command, text, count) => {
+                show(host, home, command, 0, |output| output.matches(text).count() >= count)
+                    .await?;
             }
-            Run(command) => (command, 0, "", 0),
-            Fail(command) => (command, 1, "", 0),
-            Await(command, text, count) => (command, 0, text, count),
-        };
-        out::line(format_args!("$ {command}"))?;
-
-        let deadline = Instant::now() + OUTPUT_TIMEOUT;
-        let is_as_expected = loop {
-            let (code, output) = execute(host, home, command).await.map_err(Failure::startup)?;
-            let has_text = output.matches(text).count() >= count;
-            if has_text || Instant::now() >= deadline {
-                output
-                    .lines()
-                    .try_for_each(|line| out::line(format_args!("  {}", line.trim_end())))?;
-                break has_text && code == Some(expected_code);
-            }
-            sleep(POLL_EVERY).await;
-        };
-        if !is_as_expected {
-            return Err(DevError::Step.into());
         }
     }
 
-    Ok(if has_fuse { Ok(()) } else { out::line(NO_FUSE) }?)
+    if !has_fuse {
+        out::line(NO_FUSE)?;
+    }
+    Ok(())
 }
 
-/// Runs a line in a shell, and returns its exit code and all of its output.
-async fn execute(host: &Host, home: &Path, line: &str) -> io::Result<(Option<i32>, String)> {
+/// Prints a command, repeats it until its output `is_complete`, and prints that output.
+async fn show(
+    host: &Host,
+    home: &Path,
+    command: &str,
+    expected_code: i32,
+    is_complete: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    out::line(format_args!("$ {command}"))?;
+
+    let deadline = Instant::now() + OUTPUT_TIMEOUT;
+    loop {
+        let output = execute(host, home, command).await.map_err(Failure::startup)?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        if !is_complete(&text) && Instant::now() < deadline {
+            sleep(POLL_EVERY).await;
+            continue;
+        }
+
+        text.lines().try_for_each(|line| out::line(format_args!("  {}", line.trim_end())))?;
+        let is_as_expected = is_complete(&text) && output.status.code() == Some(expected_code);
+        return if is_as_expected { Ok(()) } else { Err(DevError::Step.into()) };
+    }
+}
+
+/// Runs a line in a shell, with its standard error redirected to its standard output.
+async fn execute(host: &Host, home: &Path, line: &str) -> io::Result<Output> {
     let script = format!("exec 2>&1; program=$0; coffer() {{ \"$program\" \"$@\"; }}; {line}");
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &script]).arg(std::env::current_exe()?).stdin(Stdio::null());
     shell.env_clear().env("HOME", home).env("COFFER_HOST", host.to_string());
 
-    let output = spawn_blocking(move || shell.output()).await??;
-    Ok((output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned()))
+    spawn_blocking(move || shell.output()).await?
 }

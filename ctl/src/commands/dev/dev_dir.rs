@@ -1,7 +1,6 @@
 //! The temporary cluster's directory, which is private to the user and has an unguessable name.
 
 use std::fs::{self, DirBuilder};
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -72,10 +71,8 @@ fn parent() -> PathBuf {
 }
 
 fn is_owned_by_user(path: &Path) -> bool {
-    let if_directory =
-        |metadata: io::Result<fs::Metadata>| metadata.ok().filter(|metadata| metadata.is_dir());
-    if_directory(fs::metadata(path))
-        .is_some_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw())
+    let user = rustix::process::geteuid().as_raw();
+    fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
 }
 
 #[cfg(test)]

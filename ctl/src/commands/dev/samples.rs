@@ -31,6 +31,7 @@ pub(super) async fn add(host: &Host, dev_dir: &DevDir) -> io::Result<()> {
     shell.env_clear().env("HOME", &home).envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create_new(&log)?);
 
+    // Poll instead of blocking, so that an interrupt can drop this future and kill the script.
     let mut script = Script(shell.spawn()?);
     let status = loop {
         match script.0.try_wait()? {
@@ -44,7 +45,8 @@ pub(super) async fn add(host: &Host, dev_dir: &DevDir) -> io::Result<()> {
     if status.success() {
         return Ok(());
     }
-    Err(io::Error::other(errors.lines().last().map_or_else(|| status.to_string(), str::to_owned)))
+    let reason = errors.lines().last().map_or_else(|| status.to_string(), str::to_owned);
+    Err(io::Error::other(reason))
 }
 
 impl Drop for Script {

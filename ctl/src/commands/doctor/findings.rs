@@ -26,6 +26,12 @@ const CLOCK_MIN_SECS: i64 = 1_735_689_600;
 const FLUSH_SLOW: Duration = Duration::from_millis(20);
 const FLUSH_BAD: Duration = Duration::from_millis(500);
 
+/// Permission bits of a file's mode.
+const GROUP_OR_OTHERS: u32 = 0o077;
+const OTHERS: u32 = 0o007;
+
+const SOCKET_USERS: &str =
+    "only root and the coffer group can connect, since the socket controls the cluster";
 const OTHER_PORT: &str = "start cofferd with another port, such as --listen-addr 0.0.0.0:2378";
 
 /// Parses the major and minor version from a kernel release.
@@ -39,12 +45,10 @@ pub(super) fn kernel(release: &str) -> Finding {
     let check = "kernel";
     match parse_kernel_version(release) {
         Some(version) if version >= KERNEL_RESENDS => Finding::fine(check, release),
-        Some(version) if version >= KERNEL_OLDEST => Finding::fine(
-            check,
-            format!(
-                "{release}: before 6.9, a read in progress can fail once when cofferd restarts"
-            ),
-        ),
+        Some(version) if version >= KERNEL_OLDEST => {
+            let caveat = "before 6.9, a read in progress can fail once when cofferd restarts";
+            Finding::fine(check, format!("{release}: {caveat}"))
+        }
         Some(_) => Finding::poor(check, format!("{release}: tasks may not start"), ADVICE),
         None => Finding::poor(check, format!("{release}: unknown version"), ADVICE),
     }
@@ -76,10 +80,8 @@ pub(super) fn fuse(opened: Result<(), ProbeError>) -> Finding {
 pub(super) fn user_namespaces(allowed: u64) -> Finding {
     let check = "namespaces";
     if allowed > 0 {
-        return Finding::fine(
-            check,
-            "this user can create user namespaces, so cofferd --rootless will work",
-        );
+        let message = "this user can create user namespaces, so cofferd --rootless will work";
+        return Finding::fine(check, message);
     }
     Finding::poor(
         check,
@@ -94,21 +96,18 @@ fn limit_owner(limit: Limit) -> &'static str {
 
 pub(super) fn locked_memory((limit, is_root): (Limit, bool)) -> Finding {
     let check = "locked memory";
+    let owner = limit_owner(limit);
     match limit.value {
-        None => Finding::fine(check, format!("unlimited for {}", limit_owner(limit))),
+        None => Finding::fine(check, format!("unlimited for {owner}")),
         Some(bytes) if is_root => {
             Finding::fine(check, format!("{} KiB (does not apply to root)", bytes >> 10))
         }
         Some(bytes) if bytes >= LOCKED_BYTES => {
-            Finding::fine(check, format!("{} MiB for {}", bytes >> 20, limit_owner(limit)))
+            Finding::fine(check, format!("{} MiB for {owner}", bytes >> 20))
         }
         Some(bytes) => Finding::poor(
             check,
-            format!(
-                "{} KiB for {}: anything beyond that may be swapped to disk",
-                bytes >> 10,
-                limit_owner(limit)
-            ),
+            format!("{} KiB for {owner}: anything beyond that may be swapped to disk", bytes >> 10),
             "set LimitMEMLOCK=infinity in the unit, raise ulimit -l, or disable swap",
         ),
     }
@@ -116,16 +115,14 @@ pub(super) fn locked_memory((limit, is_root): (Limit, bool)) -> Finding {
 
 pub(super) fn descriptors(limit: Limit) -> Finding {
     let check = "descriptors";
+    let owner = limit_owner(limit);
     match limit.value {
         Some(count) if count < DESCRIPTORS => Finding::poor(
             check,
-            format!(
-                "{count} for {}: too few for the maximum number of connections",
-                limit_owner(limit)
-            ),
+            format!("{count} for {owner}: too few for the maximum number of connections"),
             "set LimitNOFILE=65536 in the unit, or raise ulimit -n",
         ),
-        Some(count) => Finding::fine(check, format!("{count} for {}", limit_owner(limit))),
+        Some(count) => Finding::fine(check, format!("{count} for {owner}")),
         None => Finding::fine(check, "unlimited"),
     }
 }
@@ -186,15 +183,10 @@ pub(super) fn space(free: Result<u64, ProbeError>) -> Finding {
     let hint = "free up space, or move the state directory to a dedicated disk";
     match free {
         Err(error) => unchecked(check, error),
-        Ok(free) if free < SPACE_RESERVE => Finding::bad(
-            check,
-            format!(
-                "{} MiB free: writes are refused below {} MiB",
-                free >> 20,
-                SPACE_RESERVE >> 20
-            ),
-            hint,
-        ),
+        Ok(free) if free < SPACE_RESERVE => {
+            let effect = format!("writes are refused below {} MiB", SPACE_RESERVE >> 20);
+            Finding::bad(check, format!("{} MiB free: {effect}", free >> 20), hint)
+        }
         Ok(free) if free < SPACE_ENOUGH => {
             Finding::poor(check, format!("{} MiB free", free >> 20), hint)
         }
@@ -225,24 +217,20 @@ pub(super) fn file_system(kind: Option<&str>) -> Finding {
 
 pub(super) fn flush(latency: Result<FlushLatency, ProbeError>) -> Finding {
     let check = "flush";
-    let hint = "every write waits for a flush; use a dedicated disk, ideally an SSD";
     let FlushLatency { median, longest } = match latency {
         Err(error) => return unchecked(check, error),
         Ok(latency) => latency,
     };
 
     if longest >= FLUSH_TIMEOUT {
-        return Finding::bad(
-            check,
-            format!(
-                "no flush completed within {} s: the disk is not responding",
-                FLUSH_TIMEOUT.as_secs()
-            ),
-            "check dmesg for disk errors; cofferd will also block on this disk",
-        );
+        let secs = FLUSH_TIMEOUT.as_secs();
+        let message = format!("no flush completed within {secs} s: the disk is not responding");
+        let hint = "check dmesg for disk errors; cofferd will also block on this disk";
+        return Finding::bad(check, message, hint);
     }
 
     let message = format!("median latency {median:.1?}, maximum {longest:.1?}");
+    let hint = "every write waits for a flush; use a dedicated disk, ideally an SSD";
     if median >= FLUSH_BAD {
         Finding::bad(check, message, hint)
     } else if median >= FLUSH_SLOW {
@@ -262,10 +250,8 @@ pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
         PortStatus::OtherProcess(_, name)
             if name == "dockerd" && addr.to_string() == "0.0.0.0:2377" =>
         {
-            Finding::fine(
-                check,
-                "Docker Swarm is using port 2377, so cluster init and join use 2378",
-            )
+            let message = "Docker Swarm is using port 2377, so cluster init and join use 2378";
+            Finding::fine(check, message)
         }
         PortStatus::OtherProcess(pid, name) => {
             Finding::bad(check, format!("{addr} is in use by {name} (process {pid})"), OTHER_PORT)
@@ -286,16 +272,15 @@ pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
     }
 }
 
+/// Checks the state directory for what would keep the daemon from starting.
 pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Finding {
     let check = "state";
     let name = path.display();
     let entry = match entry {
         Ok(entry) => entry,
         Err(ProbeError::NotFound) => {
-            return Finding::fine(
-                check,
-                format!("{name} does not exist yet; cofferd will create it"),
-            );
+            let message = format!("{name} does not exist yet; cofferd will create it");
+            return Finding::fine(check, message);
         }
         Err(error) => return unchecked(check, error),
     };
@@ -304,11 +289,10 @@ pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Fin
         let hint = "set --state-dir to the real directory";
         return Finding::bad(check, format!("{name} is a symlink, which cofferd rejects"), hint);
     }
-    if entry.mode & 0o077 != 0 {
-        let message = format!(
-            "{name} is accessible to other users ({:04o}), which cofferd rejects",
-            entry.mode
-        );
+    let mode = entry.mode;
+    if mode & GROUP_OR_OTHERS != 0 {
+        let message =
+            format!("{name} is accessible to other users ({mode:04o}), which cofferd rejects");
         return Finding::bad(check, message, format!("chmod 0700 {name}"));
     }
     if entry.uid != 0 && !entry.is_ours {
@@ -316,9 +300,10 @@ pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Fin
         return Finding::bad(check, message, format!("chown root: {name}"));
     }
 
-    Finding::fine(check, format!("{name}, {:04o}", entry.mode))
+    Finding::fine(check, format!("{name}, {mode:04o}"))
 }
 
+/// Grades the daemon's socket by its mode, and by whether this user could connect to it.
 pub(super) fn socket(
     path: &Path,
     entry: Result<FileInfo, ProbeError>,
@@ -326,33 +311,26 @@ pub(super) fn socket(
 ) -> Finding {
     let check = "socket";
     let name = path.display();
-    let entry = match entry {
-        Ok(entry) => entry,
+    let mode = match entry {
+        Ok(entry) => entry.mode,
         Err(ProbeError::NotFound) => {
             return Finding::fine(check, format!("{name} does not exist; cofferd is not running"));
         }
         Err(error) => return unchecked(check, error),
     };
 
-    if entry.mode & 0o007 != 0 {
-        let message = format!("any user can connect to {name} ({:04o})", entry.mode);
-        return Finding::bad(
-            check,
-            message,
-            "restart cofferd, which creates the socket with the right mode",
-        );
+    if mode & OTHERS != 0 {
+        let message = format!("any user can connect to {name} ({mode:04o})");
+        let hint = "restart cofferd, which creates the socket with the right mode";
+        return Finding::bad(check, message, hint);
     }
 
     match connected {
-        Ok(()) => {
-            Finding::fine(check, format!("{name}, {:04o}, accepting connections", entry.mode))
+        Ok(()) => Finding::fine(check, format!("{name}, {mode:04o}, accepting connections")),
+        Err(ProbeError::NotAllowed) => {
+            let finding = Finding::unseen(check, format!("this user cannot access {name}"));
+            Finding { hint: SOCKET_USERS.to_owned(), ..finding }
         }
-        Err(ProbeError::NotAllowed) => Finding {
-            hint:
-                "only root and the coffer group can connect, since the socket controls the cluster"
-                    .to_owned(),
-            ..Finding::unseen(check, format!("this user cannot access {name}"))
-        },
         Err(ProbeError::NotFound | ProbeError::Failed(_)) => Finding::bad(
             check,
             format!("cannot connect to {name}"),

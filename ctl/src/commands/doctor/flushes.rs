@@ -38,16 +38,13 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
 
+    // A pipe cannot be read with a timeout, so a thread forwards its lines. The thread ends with the
+    // pipe, or when it sends to the dropped receiver.
+    let output = BufReader::new(child.stdout.take().expect("standard output is piped"));
     let (sender, receiver) = mpsc::channel();
-    if let Some(output) = child.stdout.take() {
-        thread::spawn(move || {
-            // This loop ends when the receiver times out and is dropped, because `send` then fails.
-            BufReader::new(output)
-                .lines()
-                .map_while(Result::ok)
-                .try_for_each(|line| sender.send(line))
-        });
-    }
+    thread::spawn(move || {
+        output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+    });
 
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     let mut latencies = Vec::new();

@@ -7,12 +7,13 @@ use coffer_core::words::{quoted, truncated_list};
 use coffer_proto::v1::{Availability, Identity, Node, StatusResponse, Volume};
 
 use super::{Finding, Grade, cluster};
-use crate::client::Client;
+use crate::client::{Binding, Client};
 use crate::exit::Failure;
 use crate::host::Host;
 
 const NAMES_SHOWN: usize = 5;
 
+/// Runs every check. Those named in `ignored` are listed, but do not count.
 pub(super) async fn check(host: &Host, ignored: &[String]) -> Result<Vec<Finding>, Failure> {
     let client = Client::connect(host).await?;
     // Anyone else would get filtered lists, and a clean result that means nothing.
@@ -39,6 +40,7 @@ pub(super) async fn check(host: &Host, ignored: &[String]) -> Result<Vec<Finding
             *finding = Finding { grade: Grade::Unseen, ..Finding::fine(finding.check, "ignored") };
         }
     }
+    // An ignored check may have had several findings, which are now all the same.
     findings.dedup();
     Ok(findings)
 }
@@ -69,25 +71,18 @@ fn managers(status: &StatusResponse) -> Finding {
 
 fn backups(status: &StatusResponse) -> Finding {
     let check = "backups";
-    match status.backups.as_ref().filter(|backups| backups.every_secs > 0) {
-        None => Finding::bad(
-            check,
-            "none are scheduled: losing the managers' disks loses every secret",
-            "coffer cluster update --backup-every 6h --backup-recipient KEY --backup-dir DIR",
-        ),
-        Some(backups)
-            if backups.is_paused
-                || backups.verified_at == 0
-                || backups.consecutive_failures > 0 =>
-        {
-            Finding::bad(
-                check,
-                "the latest has not succeeded, so a restore would lose secrets",
-                "see why: coffer status",
-            )
-        }
-        Some(_) => Finding::fine(check, "scheduled, and the latest was verified"),
+    let Some(backups) = status.backups.as_ref().filter(|backups| backups.every_secs > 0) else {
+        let problem = "none are scheduled: losing the managers' disks loses every secret";
+        let hint =
+            "coffer cluster update --backup-every 6h --backup-recipient KEY --backup-dir DIR";
+        return Finding::bad(check, problem, hint);
+    };
+
+    if backups.is_paused || backups.verified_at == 0 || backups.consecutive_failures > 0 {
+        let problem = "the latest has not succeeded, so a restore would lose secrets";
+        return Finding::bad(check, problem, "see why: coffer status");
     }
+    Finding::fine(check, "scheduled, and the latest was verified")
 }
 
 fn audit_sink(status: &StatusResponse) -> Finding {
@@ -138,27 +133,19 @@ fn manager_tasks(status: &StatusResponse, nodes: &[Node]) -> Finding {
 fn socket_group(identities: &[Identity]) -> Finding {
     let check = "socket-group";
     let group = identities.iter().filter(|identity| identity.name == SOCKET_GROUP);
-    let bindings = group
-        .flat_map(|group| &group.bindings)
-        .filter(|binding| !matches!(Role::parse(&binding.role), Ok(Role::Viewer | Role::Auditor)));
-    let commands: Vec<_> = bindings
-        .map(|binding| {
-            format!(
-                "coffer access revoke {SOCKET_GROUP} {} {}",
-                binding.role,
-                quoted(&binding.names)
-            )
-        })
-        .collect();
+    let mut commands = Vec::new();
+    for Binding { role, names, .. } in group.flat_map(|group| &group.bindings) {
+        if !matches!(Role::parse(role), Ok(Role::Viewer | Role::Auditor)) {
+            commands.push(format!("coffer access revoke {SOCKET_GROUP} {role} {}", quoted(names)));
+        }
+    }
 
     if commands.is_empty() {
         return Finding::fine(check, "the coffer group can neither read values nor make changes");
     }
-    Finding::bad(
-        check,
-        "a manager's users in the coffer group can read values or make changes without a login",
-        commands.join(" && "),
-    )
+    let problem =
+        "a manager's users in the coffer group can read values or make changes without a login";
+    Finding::bad(check, problem, commands.join(" && "))
 }
 
 fn volumes(volumes: &[Volume]) -> Finding {
