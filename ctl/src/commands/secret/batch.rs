@@ -69,31 +69,27 @@ impl Batch {
 
     /// Creates or rotates a secret. Returns `false` if it already has the value.
     pub(crate) fn set(&mut self, name: &str, value: &[u8], existing: Option<&ReadSecret>) -> bool {
+        // Copy the value only where it goes straight into the request, which is wiped on drop.
         match existing {
             Some(secret) if secret.value.expose() == value => return false,
-            Some(secret) => {
-                let (reference, _) = self.step("change", name, Some(secret.number));
-                let expected = secret.version_index;
-                let version = v1::NewVersion {
-                    reference,
-                    value: value.to_vec(),
-                    expected,
-                    ..Default::default()
-                };
-                self.request.0.versions.push(version);
-            }
-            None => {
-                let labels = self.labels.clone();
-                let (name, batch) = self.step("add", name, None);
-                let spec = Some(v1::SecretSpec { name, labels, ..Default::default() });
-                batch.created.push(v1::NewValue {
-                    spec,
-                    value: value.to_vec(),
-                    ..Default::default()
-                });
-            }
+            Some(secret) => self.rotate(name, value.to_vec(), secret),
+            None => self.create(name, value.to_vec()),
         }
         true
+    }
+
+    fn rotate(&mut self, name: &str, value: Vec<u8>, secret: &ReadSecret) {
+        let (reference, _) = self.step("change", name, Some(secret.number));
+        let expected = secret.version_index;
+        let version = v1::NewVersion { reference, value, expected, ..Default::default() };
+        self.request.0.versions.push(version);
+    }
+
+    fn create(&mut self, name: &str, value: Vec<u8>) {
+        let labels = self.labels.clone();
+        let (name, batch) = self.step("add", name, None);
+        let spec = Some(v1::SecretSpec { name, labels, ..Default::default() });
+        batch.created.push(v1::NewValue { spec, value, ..Default::default() });
     }
 
     pub(super) fn remove(&mut self, name: &str, current: u32, version_index: u64) {
@@ -141,8 +137,7 @@ impl Batch {
         for (name, (verb, _)) in &self.steps {
             out::progress(format_args!("{verb:<8}{name}"))?;
         }
-        let notices = self.send(client, true).await?;
-        print_notices(&notices);
+        print_notices(&self.send(client, true).await?);
         Ok(())
     }
 
@@ -196,10 +191,8 @@ impl Batch {
             });
             let separator =
                 if self.steps.keys().any(|name| name.starts_with('-')) { " --" } else { "" };
-            format!(
-                "rollback --prefix={prefix}{separator} {}",
-                targets.collect::<Vec<_>>().join(" ")
-            )
+            let targets = targets.collect::<Vec<_>>().join(" ");
+            format!("rollback --prefix={prefix}{separator} {targets}")
         };
         format!("Saved as one change. To undo it:\n  coffer secret {command}")
     }

@@ -45,18 +45,18 @@ pub(super) async fn activate(
     let parsed: Vec<_> =
         targets.iter().map(|target| parse_target(target)).collect::<Result<_, _>>()?;
     let client = Client::connect(host).await?;
-    client
-        .activate_versions(class, parsed.clone(), canary.map_or(0, NonZeroU8::get).into(), force)
-        .await?;
-    print(targets)?;
+    let canary_size = canary.map_or(0, NonZeroU8::get).into();
+    client.activate_versions(class, parsed.clone(), canary_size, force).await?;
+    targets.iter().try_for_each(out::line)?;
+
     let mut versions = Vec::new();
     for (name, _) in parsed.iter().filter(|_| goal.canary || goal.holders.is_some()) {
         let secret = client.inspect_secret(class, name).await?;
         let canary = secret.canary.filter(|_| goal.canary);
         versions.push((name.as_str(), canary.map_or(secret.current, |canary| canary.version)));
     }
-    Ok(Box::pin(wait::until(&client, class, &versions, goal, Duration::from_nanos(timeout_ns)))
-        .await?)
+    let timeout = Duration::from_nanos(timeout_ns);
+    Ok(Box::pin(wait::until(&client, class, &versions, goal, timeout)).await?)
 }
 
 /// Parses `NAME` or `NAME@VERSION`.
@@ -91,19 +91,19 @@ pub(super) async fn roll_back(
         result => result?,
     };
 
-    let steps = || references.iter().map(String::as_str).zip(&steps);
-    let line = |(name, RollbackStep { from, to, was_canary }): (_, &_)| {
+    let mut versions = Vec::new();
+    for (name, RollbackStep { from, to, was_canary }) in references.iter().zip(steps) {
         if from == to {
-            return format!("{name}: v{to} is already current");
+            out::line(format_args!("{name}: v{to} is already current"))?;
+        } else {
+            let remark = if was_canary { " (canary aborted)" } else { "" };
+            out::line(format_args!("{name}: v{from} -> v{to}{remark}"))?;
         }
-        format!("{name}: v{from} -> v{to}{}", if *was_canary { " (canary aborted)" } else { "" })
-    };
-    print(&steps().map(line).collect::<Vec<_>>())?;
+        versions.push((name.as_str(), to));
+    }
 
-    let timeout = Duration::from_nanos(timeout_ns);
-    let versions: Vec<_> = steps().map(|(name, step)| (name, step.to)).collect();
     let goal = Goal { canary: false, holders: wait };
-    Ok(wait::until(&client, class, &versions, goal, timeout).await?)
+    Ok(wait::until(&client, class, &versions, goal, Duration::from_nanos(timeout_ns)).await?)
 }
 
 /// Names the version that each object would go back to, and asks whether to go on. Returns `None`
@@ -125,10 +125,8 @@ async fn confirm_targets(
         steps.push(format!("{name} from v{} to v{}", secret.current, secret.rollback_target));
     }
 
-    confirm::ask(
-        host,
-        &format!("The last change was already a rollback.\nRoll back {}?", steps.join(", and ")),
-    )?;
+    let steps = steps.join(", and ");
+    confirm::ask(host, &format!("The last change was already a rollback.\nRoll back {steps}?"))?;
     Ok(Some(targets))
 }
 
@@ -149,12 +147,10 @@ pub(super) async fn destroy(
     options: DestroyOptions,
 ) -> Result<(), Failure> {
     if !options.yes {
-        confirm::ask(
-            host,
-            &format!(
-                "WARNING! Version {version} of {class} {reference} will be permanently destroyed.\nAre you sure you want to continue?"
-            ),
-        )?;
+        let question = format!(
+            "WARNING! Version {version} of {class} {reference} will be permanently destroyed.\nAre you sure you want to continue?"
+        );
+        confirm::ask(host, &question)?;
     }
     Client::connect(host).await?.destroy_version(class, reference, version, options.force).await?;
     Ok(out::line(reference)?)
@@ -163,7 +159,8 @@ pub(super) async fn destroy(
 /// Updates an object's labels and settings.
 pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Result<(), Failure> {
     let ChangeArgs { labels_add, labels_rm, version_limit, reference, .. } = args;
-    if !class.is_secret() && (args.rotate_off || !args.schedule.is_empty()) {
+    let changes_schedule = args.rotate_off || !args.schedule.is_empty();
+    if changes_schedule && !class.is_secret() {
         return Err(SecretError::ScheduledConfig.into());
     }
 
@@ -209,10 +206,6 @@ fn apply_label_changes(
     }
     labels.extend(add);
     Ok(labels)
-}
-
-fn print(references: &[String]) -> Result<(), Failure> {
-    references.iter().try_for_each(|reference| Ok(out::line(reference)?))
 }
 
 #[cfg(test)]

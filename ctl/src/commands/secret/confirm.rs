@@ -18,14 +18,13 @@ pub(crate) fn ask(host: &Host, question: &str) -> Result<(), SecretError> {
 
 /// Asks whether to go on, unless `yes`. Without a terminal, `effect` explains why it must be passed.
 pub(crate) fn proceed(host: &Host, yes: bool, effect: &str) -> Result<(), Failure> {
-    if !yes && !io::stdin().is_terminal() {
+    if yes {
+        return Ok(());
+    }
+    if !io::stdin().is_terminal() {
         return Err(Failure::new(format_args!("{effect}; pass --yes to confirm")));
     }
-    if yes || is_confirmed(host, "Continue?") {
-        Ok(())
-    } else {
-        Err(Failure::new("canceled; nothing was changed"))
-    }
+    is_confirmed(host, "Continue?").ok_or_else(|| Failure::new("canceled; nothing was changed"))
 }
 
 /// Asks a yes-or-no question. For a remote cluster, the prompt includes the context's name, in case

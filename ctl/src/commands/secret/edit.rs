@@ -54,11 +54,8 @@ pub(crate) enum EditError {
 }
 
 /// Edits a config and prints its new version number. If saving fails, the edited file is kept.
-async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure> {
-    if class.is_secret() {
-        return secret::edit(host, reference).await;
-    }
-
+async fn edit_config(host: &Host, reference: &str) -> Result<(), Failure> {
+    let class = Class::Config;
     let mut config = Client::connect(host).await?.inspect_secret(class, reference).await?;
     let is_object =
         config.versions.iter().any(|version| version.number == config.current && version.is_object);
@@ -72,18 +69,19 @@ async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure>
     let parent = if memory_dir.is_dir() { memory_dir } else { std::env::temp_dir() };
     let mut draft = Draft::create(&parent, name.last_segment(), &config.data)?;
 
-    let edited = run_editor(&draft, class);
+    // Read the file even if the editor failed, so that any edits that it saved are kept.
+    let editor_result = run_editor(&draft, class);
     let text = draft.read()?;
     if text == config.data {
-        edited?;
-        return Ok(out::text(rotate::format_result(name.as_str(), 0))?);
+        editor_result?;
+        return Ok(out::text(rotate::format_result(name.as_str(), rotate::UNCHANGED))?);
     }
 
     let stored = async {
-        edited?;
+        editor_result?;
         let value = Plaintext::from_bytes(class, "the editor", Zeroizing::new(text))?;
-        store(host, class, name.as_str(), NonZeroU64::new(config.version_index), value, is_object)
-            .await
+        let expected = NonZeroU64::new(config.version_index);
+        store(host, class, name.as_str(), expected, value, is_object).await
     };
     let number =
         stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str(), is_object)))?;
@@ -96,7 +94,11 @@ pub(super) async fn edit_and_wait(
     reference: &str,
     args: ChangeWaitArgs,
 ) -> Result<(), Failure> {
-    edit(host, class, reference).await?;
+    match class {
+        Class::Secret => secret::edit(host, reference).await?,
+        Class::Config => edit_config(host, reference).await?,
+    }
+
     if args.wait.is_some() {
         let client = Client::connect(host).await?;
         let goal = Goal { canary: false, holders: args.wait };
@@ -165,15 +167,12 @@ impl Draft {
     /// are left to it. At any other time they end this process, also after the draft is gone.
     fn create(parent: &Path, name: &str, text: &[u8]) -> Result<Self, Failure> {
         let dir = parent.join(format!("coffer-edit-{}", random::hex::<8>()));
-        let is_in_editor = Arc::new(AtomicBool::new(false));
-        let draft = Self {
-            file: dir.join(name),
-            dir: dir.clone(),
-            is_kept: false,
-            is_in_editor: Arc::clone(&is_in_editor),
-        };
+        let draft =
+            Self { file: dir.join(name), dir, is_kept: false, is_in_editor: Arc::default() };
 
-        // The main thread blocks while it asks a question.
+        // Signals need a thread of their own, because the main one blocks while it asks a question.
+        let dir = draft.dir.clone();
+        let is_in_editor = Arc::clone(&draft.is_in_editor);
         Signals::on_own_thread(move || {
             if !is_in_editor.load(Ordering::SeqCst) {
                 fs::remove_dir_all(&dir).ok();
@@ -196,10 +195,8 @@ impl Draft {
     }
 
     fn read(&self) -> Result<Vec<u8>, EditError> {
-        fs::read(&self.file).map_err(|error| {
-            let reason = os_error(&error);
-            EditError::Read { file: self.file.clone(), reason }
-        })
+        fs::read(&self.file)
+            .map_err(|error| EditError::Read { file: self.file.clone(), reason: os_error(&error) })
     }
 
     /// Keeps the file and returns a message with its location.

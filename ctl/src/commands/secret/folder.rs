@@ -67,39 +67,44 @@ pub(super) async fn read(
         .collect())
 }
 
+/// Lists the names that only one of two folders has, or that have different values in them.
 pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), false)?;
     let client = Client::connect(host).await?;
-    let folders = [&args.first, &args.second];
-    let sides = [list(&client, folders[0]).await?, list(&client, folders[1]).await?];
+    let first = list(&client, &args.first).await?;
+    let second = list(&client, &args.second).await?;
 
-    let mut compared = Vec::new();
-    for (name, secret) in sides.iter().flatten() {
-        let is_shared = sides.iter().all(|side| side.contains_key(name));
-        if args.show || (is_shared && !args.names) {
-            compared.push(secret.clone());
+    // Read only the values that are shown or compared. Each read needs permission, and is audited.
+    let mut needed = Vec::new();
+    for (name, secret) in first.iter().chain(&second) {
+        let is_compared = !args.names && first.contains_key(name) && second.contains_key(name);
+        if args.show || is_compared {
+            needed.push(secret.clone());
         }
     }
-
-    let references = current_versions(&compared);
-    let secrets = client.read_all(&references).await.map_err(|error| {
+    let secrets = client.read_all(&current_versions(&needed)).await.map_err(|error| {
         Failure::from(error).with_note("To compare only the names, pass --names.")
     })?;
     let values: BTreeMap<_, _> =
         secrets.iter().map(|secret| (secret.name.as_str(), secret.value.expose())).collect();
 
     let mut rows = Vec::new();
-    for name in sides.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
-        let pair = folders.map(|folder| values.get(format!("{folder}{name}").as_str()).copied());
-        let difference = match sides.iter().position(|side| !side.contains_key(name)) {
-            Some(index) => format!("missing in {}", folders[index]),
-            None if pair[0] != pair[1] => "values differ".to_owned(),
-            None => continue,
+    for name in first.keys().chain(second.keys()).collect::<BTreeSet<_>>() {
+        let [first_value, second_value] = [&args.first, &args.second]
+            .map(|folder| values.get(format!("{folder}{name}").as_str()).copied());
+        let difference = if !first.contains_key(name) {
+            format!("missing in {}", args.first)
+        } else if !second.contains_key(name) {
+            format!("missing in {}", args.second)
+        } else if first_value != second_value {
+            "values differ".to_owned()
+        } else {
+            continue;
         };
 
-        let [first, second] =
-            pair.map(|value| value.filter(|_| args.show).map_or_default(value_cell));
-        let cells = vec![name.clone(), difference, first, second];
+        let shown = if args.show { [first_value, second_value] } else { [None, None] };
+        let mut cells = vec![name.clone(), difference];
+        cells.extend(shown.map(|value| value.map_or_default(value_cell)));
         rows.push(Row { cells, labels: Labels::new(), mark: "" });
     }
 
@@ -140,7 +145,8 @@ pub(super) async fn remove(
 
         batch.preview(&client).await?;
         confirm::proceed(host, yes, "this removes a whole folder")?;
-        return batch.apply(&client, None).await.map(|()| true);
+        batch.apply(&client, None).await?;
+        return Ok(true);
     }
 
     let mut batch = Batch::new("").forced_if(force);
@@ -155,6 +161,8 @@ pub(super) async fn remove(
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
+
+    // The caller removes other secrets one by one, and reports each error itself.
     if !is_followed {
         return Ok(false);
     }
@@ -165,11 +173,13 @@ pub(super) async fn remove(
     print_notices(&batch.send(&client, true).await?);
     confirm::proceed(host, yes || force, "this takes secrets from running programs")?;
 
-    if !purge {
-        batch.send(&client, false).await?;
-        references.iter().try_for_each(out::line)?;
+    // A batch cannot purge, so in that case it served only to warn the user.
+    if purge {
+        return Ok(false);
     }
-    Ok(!purge)
+    batch.send(&client, false).await?;
+    references.iter().try_for_each(out::line)?;
+    Ok(true)
 }
 
 /// Gives each of `targets`, written as `NAME@VERSION`, that version again. Repeating it is harmless.
@@ -195,6 +205,7 @@ pub(super) async fn roll_back(
         match (number, secret) {
             (Some(number), _) if current != Some(number) => batch.restore(name, number, current),
             (None, Some(secret)) => batch.remove(name, secret.current, secret.version_index),
+            // The secret is already as the target asks.
             _ => {}
         }
     }

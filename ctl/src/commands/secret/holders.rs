@@ -1,7 +1,6 @@
 //! Formats the holders of a secret or config, which are the services and volumes that are using
 //! each of its versions. Versions are sorted newest first, and holders by name.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use coffer_core::service::holder::HolderState;
@@ -83,11 +82,9 @@ pub(super) fn lagging_lines(lagging: &[LaggingHolder]) -> Vec<String> {
 
 /// Formats the holders of all versions, such as `3: api (1), web (2); 2: web (1)`.
 pub(super) fn table_cell(holders: &[Holder]) -> String {
-    let mut numbers: Vec<_> = holders.iter().map(|holder| Reverse(holder.version)).collect();
-    numbers.sort_unstable();
-    numbers.dedup();
-    let parts = numbers.iter().map(|Reverse(number)| {
-        let names = format_version_holders(holders, *number);
+    let numbers: BTreeSet<_> = holders.iter().map(|holder| holder.version).collect();
+    let parts = numbers.into_iter().rev().map(|number| {
+        let names = format_version_holders(holders, number);
         format!("{number}: {names}")
     });
     parts.collect::<Vec<_>>().join("; ")
@@ -132,9 +129,13 @@ pub(super) fn pretty_versions(secret: &v1::Secret) -> String {
 }
 
 /// Formats a heading and its list, or nothing if the list is empty.
-fn section(heading: &str, items: impl IntoIterator<Item = String>) -> String {
-    let list = Vec::from_iter(items).join("\n - ");
-    if list.is_empty() { list } else { format!("{heading}:\n - {list}\n") }
+pub(super) fn section(heading: &str, items: impl IntoIterator<Item = String>) -> String {
+    let items = Vec::from_iter(items);
+    if items.is_empty() {
+        String::new()
+    } else {
+        format!("{heading}:\n - {}\n", items.join("\n - "))
+    }
 }
 
 fn version_text(version: &Version, holders: &[Holder]) -> String {

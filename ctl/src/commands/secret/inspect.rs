@@ -53,11 +53,10 @@ fn json_object(class: Class, secret: &v1::Secret) -> Value {
 }
 
 fn pretty_text(class: Class, secret: &v1::Secret) -> String {
-    let mut labels = if secret.spec().labels.is_empty() { "" } else { "Labels:\n" }.to_owned();
-    for (key, value) in &secret.spec().labels {
-        let label = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
-        labels.extend([" - ", &out::printable(&label), "\n"]);
-    }
+    let labels = secret.spec().labels.iter().map(|(key, value)| {
+        out::printable(&if value.is_empty() { key.clone() } else { format!("{key}={value}") })
+    });
+    let labels = holders::section("Labels", labels);
 
     let id = &secret.id;
     let name = &secret.spec().name;
@@ -69,11 +68,10 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
 
     let certificate = match secret.certificate_expires_at {
         0 => String::new(),
-        expires_at => {
-            format!("Certificate:       expires {}\n", human::rfc3339_seconds(expires_at))
-        }
+        time => format!("Certificate:       expires {}\n", human::rfc3339_seconds(time)),
     };
 
+    // Docker aligns the two differently, and this output imitates it.
     match class {
         Class::Secret => format!(
             "ID:                {id}\nName:              {name}\n{labels}\

@@ -43,18 +43,14 @@ pub(super) async fn list(
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let mut secrets = Client::connect(host).await?.list_secrets(class, filters).await?;
     secrets.sort_by(|a, b| natural_order::compare(&a.spec().name, &b.spec().name));
-    let is_compact =
-        class.is_secret() && format == Format::Table && Page::for_stdout().width().is_some();
-    let summaries: Vec<_> = secrets
-        .iter()
-        .filter(|_| is_compact)
-        .map(|secret| holders::short_cell(&secret.holders))
-        .collect();
+    let summaries: Vec<_> =
+        secrets.iter().map(|secret| holders::short_cell(&secret.holders)).collect();
     let mut listing = listing(class, secrets, clock::now_ns());
-    for (cell, summary) in
-        listing.rows.iter_mut().filter_map(|row| row.cells.last_mut()).zip(summaries)
-    {
-        *cell = summary;
+
+    // On a terminal, a summary replaces the full list of holders in the last column.
+    if class.is_secret() && format == Format::Table && Page::for_stdout().width().is_some() {
+        let last_cells = listing.rows.iter_mut().filter_map(|row| row.cells.last_mut());
+        last_cells.zip(summaries).for_each(|(cell, summary)| *cell = summary);
     }
     listing.print_unwrapped(&format)
 }

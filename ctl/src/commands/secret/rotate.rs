@@ -17,6 +17,8 @@ use crate::out;
 use crate::plaintext::Plaintext;
 
 const STDIN: &str = "-";
+/// The version number that the managers return if an object already had the value.
+pub(super) const UNCHANGED: u32 = 0;
 
 /// Rotates the objects and prints their new version numbers.
 pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Result<(), Failure> {
@@ -32,9 +34,9 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     let values = read_values(class, &args, &sources)?;
 
     let client = Client::connect(host).await?;
-    if args.content.generate.is_some()
-        && Box::pin(round::start_if_scheduled(&client, &args)).await?
-    {
+    // A secret that has a schedule gets its generated value from a round instead.
+    let is_generated = args.content.generate.is_some();
+    if is_generated && Box::pin(round::start_if_scheduled(&client, &args)).await? {
         return Ok(());
     }
 
@@ -54,8 +56,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
 
     let numbers = client.rotate_secrets(class, values, rotation).await?;
     let rotated: Vec<_> = sources.iter().map(|(name, _)| *name).zip(numbers).collect();
-    let lines = rotated.iter().map(|(name, number)| format_result(name, *number));
-    out::text(lines.collect::<String>())?;
+    rotated.iter().try_for_each(|(name, number)| out::text(format_result(name, *number)))?;
 
     let goal = Goal { canary: args.canary.is_some() && !args.detach, holders: args.wait };
     let timeout = Duration::from_nanos(args.timeout);
@@ -99,10 +100,10 @@ fn content_from_args(args: &RotateArgs) -> Content {
     }
 }
 
-/// Formats the result for one object. A `number` of 0 means that the value was unchanged.
+/// Formats the result for one object.
 pub(crate) fn format_result(name: &str, number: u32) -> String {
     match number {
-        0 => format!("{name} already has this value: nothing was changed\n"),
+        UNCHANGED => format!("{name} already has this value: nothing was changed\n"),
         _ => format!("{name} version {number}\n"),
     }
 }
@@ -115,7 +116,7 @@ fn parse_sources(
 ) -> Result<Vec<(&str, Option<&str>)>, SecretError> {
     let sources = match arguments {
         [name] if !name.contains('=') => vec![(name.as_str(), None)],
-        [name, file] if !name.contains('=') || grant::is_path(name) && !file.contains('=') => {
+        [name, file] if !name.contains('=') || (grant::is_path(name) && !file.contains('=')) => {
             vec![(name.as_str(), Some(file.as_str()))]
         }
         [first, ..] if !first.contains('=') => return Err(SecretError::RotateForm(class)),

@@ -7,16 +7,15 @@ use coffer_core::secret::rotation::Schedule;
 use coffer_core::words::quoted;
 use coffer_proto::api;
 use coffer_proto::v1::{self, RotationStatus, RoundStep};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::wait::{self, CHECK_FIRST, CHECK_MAX, Goal, PROGRESS_DELAY};
+use super::wait::{self, Goal, Poller};
 use super::{SecretError, holders, rotate};
 use crate::args::RotateArgs;
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::progress::ProgressLine;
 use crate::{out, signals};
 
 /// An error from starting a round or waiting for it. Each variant starts with the secret's name.
@@ -57,6 +56,7 @@ pub(super) async fn start_if_scheduled(
     for name in &args.typed {
         let secret = client.inspect_secret(Class::Secret, name).await?;
         let Some(before) = &secret.rotation else { continue };
+        // Naming other secrets is a conflict too, so this starts at most one round.
         if let Some(flag) = conflict(args, before) {
             return Err(RoundError::Conflict(name.clone(), flag).into());
         }
@@ -64,31 +64,40 @@ pub(super) async fn start_if_scheduled(
         let request =
             v1::ScheduledSecretRequest { reference: secret.id.clone(), force: args.force };
         client.call(api::secrets::START_ROUND, request).await?;
-        let at_risk = holders::lagging_lines(&secret.lagging);
-        if args.force && !at_risk.is_empty() {
-            out::error_line(format_args!(
-                "warning: the round does not wait for these holders, which may break:\n  {}",
-                at_risk.join("\n  ")
-            ));
+        if args.force && !secret.lagging.is_empty() {
+            let warning = "warning: the round does not wait for these holders, which may break:";
+            let at_risk = holders::lagging_lines(&secret.lagging).join("\n  ");
+            out::error_line(format_args!("{warning}\n  {at_risk}"));
         }
 
-        if args.wait.is_some() {
-            let start = Instant::now();
-            let timeout = Duration::from_nanos(args.timeout);
-            let version = wait_for_round(client, name, before, timeout).await?;
-            out::text(rotate::format_result(name, version))?;
-            let goal = Goal { canary: false, holders: args.wait };
-            let remaining = timeout.saturating_sub(start.elapsed());
-            wait::until(client, Class::Secret, &[(name, 0)], goal, remaining).await?;
-        } else {
-            out::line(format_args!(
-                "{name}: a round is in progress; follow it with: coffer secret inspect --pretty {}",
-                quoted(name)
-            ))?;
-        }
+        follow(client, name, before, args).await?;
         return Ok(true);
     }
     Ok(false)
+}
+
+/// Waits for a round and then for the holders, or says how to follow it if `--wait` is not set.
+async fn follow(
+    client: &Client,
+    name: &str,
+    before: &RotationStatus,
+    args: &RotateArgs,
+) -> Result<(), Failure> {
+    if args.wait.is_none() {
+        let command = format!("coffer secret inspect --pretty {}", quoted(name));
+        return Ok(out::line(format!(
+            "{name}: a round is in progress; follow it with: {command}"
+        ))?);
+    }
+
+    let start = Instant::now();
+    let timeout = Duration::from_nanos(args.timeout);
+    let version = wait_for_round(client, name, before, timeout).await?;
+    out::text(rotate::format_result(name, version))?;
+
+    let goal = Goal { canary: false, holders: args.wait };
+    let remaining = timeout.saturating_sub(start.elapsed());
+    Ok(wait::until(client, Class::Secret, &[(name, 0)], goal, remaining).await?)
 }
 
 /// Returns the first argument that a round would have to ignore.
@@ -117,18 +126,14 @@ async fn wait_for_round(
 ) -> Result<u32, Failure> {
     signals::explain_interrupt(format!("coffer secret inspect --pretty {}", quoted(name)));
 
-    let start = Instant::now();
-    let mut display = ProgressLine::on_stderr();
-    let mut delay = CHECK_FIRST;
+    let mut poller = Poller::new(Instant::now(), timeout);
     loop {
         let text = match client.inspect_secret(Class::Secret, name).await {
-            Ok(v1::Secret { rotation: Some(status), current, .. })
-                if status.rounds > before.rounds =>
-            {
-                return Ok(current);
-            }
-            Ok(v1::Secret { rotation: Some(status), .. }) => progress(name, before, &status)?,
-            Ok(_) => return Err(RoundError::Canceled(name.to_owned()).into()),
+            Ok(secret) => match &secret.rotation {
+                Some(status) if status.rounds > before.rounds => return Ok(secret.current),
+                Some(status) => progress(name, before, status)?,
+                None => return Err(RoundError::Canceled(name.to_owned()).into()),
+            },
             // A round survives a leader change.
             Err(CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
                 "waiting for the managers".to_owned()
@@ -137,14 +142,9 @@ async fn wait_for_round(
                 return Err(Failure::from(error).with_note("The round's progress is unknown."));
             }
         };
-        if start.elapsed() >= timeout {
+        if !poller.pause(name, &text).await {
             return Err(RoundError::Timeout(name.to_owned(), text).into());
         }
-        if start.elapsed() >= PROGRESS_DELAY {
-            display.show(&format!("{name}: {text}")).ok();
-        }
-        sleep(delay).await;
-        delay = CHECK_MAX.min(delay * 5 / 4);
     }
 }
 

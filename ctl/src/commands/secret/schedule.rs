@@ -43,8 +43,9 @@ impl NewSchedule {
         }
 
         let defaults = Schedule::every(flags.every.ok_or(SecretError::NoInterval)?);
-        let [job, users] =
-            [&flags.job, &flags.users].map(|text| text.as_deref().filter(|text| !text.is_empty()));
+        // An empty value means none, as it does for `secret update`.
+        let job = flags.job.as_deref().filter(|job| !job.is_empty());
+        let users = flags.users.as_deref().filter(|users| !users.is_empty());
         let schedule = Schedule {
             job: job.map(ServiceName::parse).transpose()?,
             users: users.map(Users::parse).transpose()?,
@@ -58,8 +59,9 @@ impl NewSchedule {
             length: u32::try_from(length).ok(),
             ..request(args.name.as_deref().unwrap_or_default(), flags)
         };
+        // Without a current user, `next_user` returns the first of the two.
         let first_user =
-            users.filter(|_| !content.json).map(|users| users.next_user(b"").to_owned());
+            if content.json { None } else { users.map(|users| users.next_user(b"").to_owned()) };
         Ok(Some(Self { request, first_user }))
     }
 
@@ -149,43 +151,48 @@ pub(super) fn json(status: &RotationStatus) -> Value {
     })
 }
 
+/// Formats a schedule for `inspect --pretty`, leaving out the rows that have no value.
 pub(super) fn pretty(status: &RotationStatus) -> String {
-    let time = |timestamp, fallback: &str| {
-        if timestamp == 0 { fallback.to_owned() } else { human::rfc3339_seconds(timestamp) }
+    let has_job = !status.job.is_empty();
+    let last_rotation = time_or_blank(status.last_at);
+    let next_rotation = if status.is_paused {
+        "paused".to_owned()
+    } else if status.step() == RoundStep::Idle && !status.problem.is_empty() {
+        "stopped".to_owned()
+    } else {
+        time_or_blank(status.next_at)
     };
-    let count = |count: u32| if count == 0 { String::new() } else { count.to_string() };
-
-    let timeout =
-        if status.job.is_empty() { String::new() } else { format_duration(status.timeout_secs) };
-    let next_rotation = match status {
-        RotationStatus { is_paused: true, .. } => "paused".to_owned(),
-        _ if status.step() == RoundStep::Idle && !status.problem.is_empty() => "stopped".to_owned(),
-        _ => time(status.next_at, ""),
-    };
+    let waits_for = if status.waits_for == status.problem { "" } else { &status.waits_for };
 
     let rows = [
         ("Every:", format_duration(status.every_secs)),
         ("Job:", status.job.clone()),
-        ("Job timeout:", timeout),
+        (
+            "Job timeout:",
+            if has_job { format_duration(status.timeout_secs) } else { String::new() },
+        ),
         ("Users:", status.users.clone()),
-        ("Canary tasks:", count(status.canary)),
-        ("Length:", count(status.length)),
+        ("Canary tasks:", count_or_blank(status.canary)),
+        ("Length:", count_or_blank(status.length)),
         ("Author:", status.author.clone()),
-        ("Last rotation:", time(status.last_at, "never")),
+        ("Last rotation:", if status.last_at == 0 { "never".to_owned() } else { last_rotation }),
         ("Next rotation:", next_rotation),
         ("Step:", status.step().to_string()),
-        ("Failed attempts:", count(status.failures)),
-        ("Next attempt:", time(status.retry_at, "")),
+        ("Failed attempts:", count_or_blank(status.failures)),
+        ("Next attempt:", time_or_blank(status.retry_at)),
         ("Trouble:", status.problem.clone()),
-        (
-            "Waits for:",
-            Some(status.waits_for.clone())
-                .filter(|text| *text != status.problem)
-                .unwrap_or_default(),
-        ),
+        ("Waits for:", waits_for.to_owned()),
     ];
 
     let rows = rows.iter().filter(|(_, text)| !text.is_empty());
     let lines = rows.map(|(label, text)| format!(" {label:<18}{}\n", out::printable(text)));
     lines.fold("Rotation:\n".to_owned(), |text, line| text + &line)
+}
+
+fn time_or_blank(time: i64) -> String {
+    if time == 0 { String::new() } else { human::rfc3339_seconds(time) }
+}
+
+fn count_or_blank(count: u32) -> String {
+    if count == 0 { String::new() } else { count.to_string() }
 }

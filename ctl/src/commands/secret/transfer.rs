@@ -30,12 +30,14 @@ pub(crate) async fn run(
 
     let TransferArgs { yes, dry_run, source, mut target } = args;
     if target.ends_with('/') {
-        target.extend(source.rsplit('/').next());
+        // As with `mv`, a secret keeps the last part of its name when it goes into a folder.
+        target += source.rsplit('/').next().unwrap_or_default();
     }
 
     let plan = client.plan_transfer(transfer, source, target.clone()).await?;
     let changes_access = show_effects(std::slice::from_ref(&plan))?;
     if !plan.subscribers.is_empty() {
+        // Only the dry run of a batch says what would happen to the folder's subscribers.
         let mut batch = Batch::new("");
         batch.transfer_to(transfer, plan.id.clone(), &target);
         print_notices(&batch.send(&client, true).await?);
@@ -54,6 +56,7 @@ pub(crate) async fn run(
     Ok(out::line(target)?)
 }
 
+/// Moves or copies every secret of a folder, as one change.
 async fn transfer_folder(
     host: &Host,
     client: &Client,
@@ -66,9 +69,9 @@ async fn transfer_folder(
         return Err(Failure::new("one of these folders contains the other"));
     }
 
-    // Otherwise moving the folder back would not undo this.
-    if transfer == Transfer::Move && !folder::list_prefix(client, target.as_str()).await?.is_empty()
-    {
+    // Moving the folder back could not undo a merge.
+    let is_move = transfer == Transfer::Move;
+    if is_move && !folder::list_prefix(client, target.as_str()).await?.is_empty() {
         return Err(Failure::new(format_args!(
             "{target} already has secrets; to merge folders, use 'cp' and then 'rm'"
         )));
@@ -81,7 +84,7 @@ async fn transfer_folder(
         batch.transfer(transfer, source.as_str(), &name);
     }
 
-    if transfer == Transfer::Move && plans.iter().any(|plan| !plan.subscribers.is_empty()) {
+    if is_move && plans.iter().any(|plan| !plan.subscribers.is_empty()) {
         refuse_to_empty_volumes(client, &source, &target).await?;
     }
     batch.preview(client).await?;
@@ -108,12 +111,11 @@ async fn refuse_to_empty_volumes(
         let mut folders = spec.environment.iter().flat_map(|environment| &environment.folders);
         folders.any(|folder| source.relative(folder).is_some())
     });
-    subscriber.map_or(Ok(()), |spec| {
-        Err(Failure::new(format_args!(
-            "volume {} would lose the secrets in {source}. Copy the folder instead, give the volume {target} with 'coffer volume update --folder', and then remove {source}",
-            spec.name
-        )))
-    })
+    let Some(spec) = subscriber else { return Ok(()) };
+    Err(Failure::new(format_args!(
+        "volume {} would lose the secrets in {source}. Copy the folder instead, give the volume {target} with 'coffer volume update --folder', and then remove {source}",
+        spec.name
+    )))
 }
 
 /// Prints who gains or loses access, and returns whether any person or subscriber does.

@@ -79,7 +79,7 @@ pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Fail
     let client = Client::connect(host).await?;
     for_each::run_and_print(references, async |reference| {
         let request = RemoveSecretRequest { reference: reference.to_owned() };
-if client.call(api::secrets::PURGE, request).await?.has_deleted {
+        if client.call(api::secrets::PURGE, request).await?.has_deleted {
             out::error_line(format_args!(
                 "Earlier secrets named {reference} can still be undeleted. Repeat the command to destroy them too."
             ));
@@ -98,17 +98,7 @@ pub(crate) async fn undelete(
     let client = Client::connect(host).await?;
     if let Some(number) = version {
         for reference in references {
-            let secret = client.inspect_secret(Class::Secret, reference).await?;
-            if secret.versions.iter().all(|version| version.number != number) {
-                return Err(Failure::new(format_args!(
-                    "secret '{reference}' has no version {number}; see: coffer secret versions '{reference}'"
-                )));
-            }
-            let path = kv::path_of(&secret.spec().name);
-            let request =
-                KvMarkRequest { path, mark: KvMark::Undelete.into(), versions: vec![number] };
-            client.call(api::kv::MARK, request).await?;
-            out::line(reference)?;
+            undelete_version(&client, reference, number).await?;
         }
         return Ok(());
     }
@@ -129,6 +119,21 @@ pub(crate) async fn undelete(
     .await
 }
 
+/// Restores a version that was deleted through Vault's API.
+async fn undelete_version(client: &Client, reference: &str, number: u32) -> Result<(), Failure> {
+    let secret = client.inspect_secret(Class::Secret, reference).await?;
+    if secret.versions.iter().all(|version| version.number != number) {
+        return Err(Failure::new(format_args!(
+            "secret '{reference}' has no version {number}; see: coffer secret versions '{reference}'"
+        )));
+    }
+
+    let path = kv::path_of(&secret.spec().name);
+    let request = KvMarkRequest { path, mark: KvMark::Undelete.into(), versions: vec![number] };
+    client.call(api::kv::MARK, request).await?;
+    Ok(out::line(reference)?)
+}
+
 /// Restores the most recently deleted secret of each name with this prefix.
 async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
     let secrets = client.list_deleted(vec![("name".to_owned(), prefix.to_owned())]).await?;
@@ -138,6 +143,7 @@ async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
         )));
     }
 
+    // The managers sort the list by name, and each name's secrets from oldest to newest.
     let by_name = secrets.chunk_by(|a, b| Folded::of(&a.name) == Folded::of(&b.name));
     let (conflicting, restorable): (Vec<_>, Vec<_>) =
         by_name.filter_map(<[_]>::last).partition(|secret| secret.is_name_taken);

@@ -15,10 +15,11 @@ use crate::commands::verdict;
 use crate::progress::ProgressLine;
 use crate::{out, signals};
 
-pub(super) const CHECK_FIRST: Duration = Duration::from_millis(20);
-pub(super) const CHECK_MAX: Duration = Duration::from_millis(500);
+/// The first and the longest delay between two checks.
+const CHECK_FIRST: Duration = Duration::from_millis(20);
+const CHECK_MAX: Duration = Duration::from_millis(500);
 /// How long to wait before showing progress, so that quick rollouts print nothing.
-pub(super) const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a signaled program gets to open the new version before it is reported as stale, and how
 /// long a holder that was failing must stay up.
@@ -26,6 +27,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// How long an open by a program that watches its files may take to be reported.
 const REPORT_TIME: Duration = Duration::from_secs(1);
+
+/// The delay between checks while a finished rotation settles.
+const CHECK_SETTLING: Duration = Duration::from_millis(100);
 
 const INTERRUPT_NOTE: &str = "(Ctrl-C only stops waiting)";
 
@@ -63,11 +67,36 @@ pub(super) enum WaitError {
 
 /// The state of one rotation.
 enum Progress {
-    /// The rotation has finished. Holds the message to print, and the stale holders.
-    Done(String, Vec<String>),
-    /// The rotation is still in progress. Holds the progress message, and the error to return if
-    /// the wait times out.
-    Waiting(String, WaitError),
+    Done { stale_holders: Vec<String> },
+    Waiting { text: String, on_timeout: WaitError },
+}
+
+/// The pace of a wait for one object, and its progress line.
+pub(super) struct Poller {
+    start: Instant,
+    timeout: Duration,
+    delay: Duration,
+    display: ProgressLine,
+}
+
+impl Poller {
+    pub(super) fn new(start: Instant, timeout: Duration) -> Self {
+        Self { start, timeout, delay: CHECK_FIRST, display: ProgressLine::on_stderr() }
+    }
+
+    /// Shows what the wait is for, and sleeps a little longer than last time. Returns `false`
+    /// instead if the time is up.
+    pub(super) async fn pause(&mut self, name: &str, text: &str) -> bool {
+        if self.start.elapsed() >= self.timeout {
+            return false;
+        }
+        if self.start.elapsed() >= PROGRESS_DELAY {
+            self.display.show(&format!("{name}: {text}")).ok();
+        }
+        sleep(self.delay).await;
+        self.delay = CHECK_MAX.min(self.delay * 5 / 4);
+        true
+    }
 }
 
 /// Waits for each object to reach `goal`. `rotated` pairs each name with its new version, or 0 if
@@ -80,59 +109,57 @@ pub(super) async fn until(
     timeout: Duration,
 ) -> Result<(), WaitError> {
     let start = Instant::now();
-    for (name, version) in rotated {
-        let goal = Goal { canary: goal.canary && *version != 0, ..goal };
-        let mut display = ProgressLine::on_stderr();
-        let mut delay = CHECK_FIRST;
-        if !goal.canary && goal.holders.is_none() {
-            continue;
-        }
-        signals::explain_interrupt(format!("coffer {class} versions {}", quoted(name)));
-
-        let mut was_failing = false;
-        let mut finished_at = None;
-        loop {
-            let mut patience = Duration::ZERO;
-            let progress = match client.inspect_secret(class, name).await {
-                Ok(secret) => {
-                    was_failing |= secret.holder_states.contains_key("failing");
-                    patience = settle_time(&secret, was_failing);
-                    check_progress(class, &secret, *version, goal)?
-                }
-                // Keep waiting while the managers are unavailable, because a rotation survives a
-                // leader change.
-                Err(error @ CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
-                    Progress::Waiting("waiting for the managers".to_owned(), error.into())
-                }
-                Err(error) => return Err(error.into()),
-            };
-            let (text, error) = match progress {
-                Progress::Waiting(text, error) => (text, error),
-                Progress::Done(..)
-                    if goal.holders.is_some()
-                        && finished_at.get_or_insert_with(Instant::now).elapsed() < patience =>
-                {
-                    sleep(CHECK_MAX / 5).await;
-                    continue;
-                }
-                Progress::Done(text, stale) => {
-                    stale.iter().try_for_each(|line| out::progress(format_args!("{line}"))).ok();
-                    out::progress(format_args!("{name}: {text}")).ok();
-                    break;
-                }
-            };
-            finished_at = None;
-            if start.elapsed() >= timeout {
-                return Err(error);
-            }
-            if start.elapsed() >= PROGRESS_DELAY {
-                display.show(&format!("{name}: {text}")).ok();
-            }
-            sleep(delay).await;
-            delay = CHECK_MAX.min(delay * 5 / 4);
+    for &(name, version) in rotated {
+        // An unchanged value starts no canary.
+        let goal = Goal { canary: goal.canary && version != 0, ..goal };
+        if goal.canary || goal.holders.is_some() {
+            signals::explain_interrupt(format!("coffer {class} versions {}", quoted(name)));
+            watch(client, class, name, version, goal, Poller::new(start, timeout)).await?;
         }
     }
     Ok(())
+}
+
+/// Waits until one version has reached `goal` and settled there, and prints the result.
+async fn watch(
+    client: &Client,
+    class: Class,
+    name: &str,
+    version: u32,
+    goal: Goal,
+    mut poller: Poller,
+) -> Result<(), WaitError> {
+    let mut was_failing = false;
+    let mut done_since = None;
+    loop {
+        let secret = match client.inspect_secret(class, name).await {
+            // A rotation survives a leader change, so keep waiting.
+            Err(error @ CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
+                done_since = None;
+                poller.pause(name, "waiting for the managers").await.ok_or(error)?;
+                continue;
+            }
+            result => result?,
+        };
+        was_failing |= secret.holder_states.contains_key("failing");
+
+        match check_progress(class, &secret, version, goal)? {
+            Progress::Waiting { text, on_timeout } => {
+                done_since = None;
+                poller.pause(name, &text).await.ok_or(on_timeout)?;
+            }
+            Progress::Done { stale_holders } => {
+                let done_for = done_since.get_or_insert_with(Instant::now).elapsed();
+                if goal.holders.is_none() || done_for >= settle_time(&secret, was_failing) {
+                    // The rotation has succeeded, even if this cannot be printed.
+                    stale_holders.iter().try_for_each(out::progress).ok();
+                    out::progress(format_args!("{name}: {}", done_text(&secret, goal))).ok();
+                    return Ok(());
+                }
+                sleep(CHECK_SETTLING).await;
+            }
+        }
+    }
 }
 
 /// Returns how long a finished rotation is watched before its result is printed.
@@ -146,6 +173,7 @@ fn settle_time(secret: &v1::Secret, was_failing: bool) -> Duration {
     }
 }
 
+/// Says how the canary ended, and what the holders have done with the new version.
 fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     let version = secret.current;
     let canary = match secret.canary.as_ref().filter(|canary| canary.version == version) {
@@ -160,71 +188,60 @@ fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     }
 
     let count = |state: &str| secret.holder_states.get(state).copied().unwrap_or(0);
-    let [opened, stale] = ["opened", "stale"].map(count);
+    let opened = count("opened");
+    let stale = count("stale");
     let mut parts = vec![match opened + stale + count("delivered") {
         0 => format!("{canary}v{version} is current, and no running program has it"),
         delivered => format!("{canary}v{version} delivered to {delivered}, opened by {opened}"),
     }];
 
-    for (state, remark) in
-        [("unobserved", "cannot be observed"), ("pinned", "pinned to a version or label")]
-    {
-        parts.extend((count(state) > 0).then(|| format!("{} {remark}", count(state))));
+    if count("unobserved") > 0 {
+        parts.push(format!("{} cannot be observed", count("unobserved")));
     }
-
+    if count("pinned") > 0 {
+        parts.push(format!("{} pinned to a version or label", count("pinned")));
+    }
     if stale > 0 {
-        let old = match secret.lagging.first().map(|holder| holder.version) {
-            Some(old @ 1..)
-                if old != version && secret.lagging.iter().all(|holder| holder.version == old) =>
-            {
-                format!("v{old}")
-            }
-            _ => "an old version".to_owned(),
-        };
-        parts.push(format!("{stale} still {} {old}", if stale == 1 { "uses" } else { "use" }));
+        let verb = if stale == 1 { "uses" } else { "use" };
+        parts.push(format!("{stale} still {verb} {}", old_version_text(secret)));
     }
-
     parts.join("; ")
 }
 
+/// Names the version that the lagging holders use, if it is known and the same for all of them.
+fn old_version_text(secret: &v1::Secret) -> String {
+    let old = secret.lagging.first().map_or(0, |holder| holder.version);
+    let is_shared = secret.lagging.iter().all(|holder| holder.version == old);
+    if old != 0 && old != secret.current && is_shared {
+        format!("v{old}")
+    } else {
+        "an old version".to_owned()
+    }
+}
+
+/// Returns how far a version is from `goal`, or an error if it can no longer get there. Version 0
+/// stands for the current one.
 fn check_progress(
     class: Class,
     secret: &v1::Secret,
     version: u32,
     goal: Goal,
 ) -> Result<Progress, WaitError> {
-    let name = secret.spec().name.clone();
-    let current = secret.current;
-    let version = if version == 0 { current } else { version };
-    if current != version {
-        return match secret.canary.as_ref().filter(|canary| canary.version == version) {
-            Some(canary) if canary.state() == CanaryState::Running => {
-                let canary_holders =
-                    secret.holders.iter().filter(|holder| holder.version == version);
-                let count: u64 = canary_holders.map(holders::total).sum();
-                let text = format!(
-                    "watching the canary of v{version} (in use by {count} so far); Ctrl-C does not stop the canary"
-                );
-                Ok(Progress::Waiting(text, WaitError::CanaryRuns { class, name, version }))
-            }
-            Some(canary) if canary.state() == CanaryState::Untested => {
-                Err(WaitError::Untested { class, name, version })
-            }
-            Some(canary) if canary.state() != CanaryState::Passed => {
-                Err(WaitError::Canary { name, outcome: holders::canary_text(canary), current })
-            }
-            Some(_) | None => Err(WaitError::Replaced { name, version, current }),
-        };
+    if version != 0 && version != secret.current {
+        return check_canary(class, secret, version);
     }
     let Some(wait_for) = goal.holders else {
-        return Ok(Progress::Done(done_text(secret, goal), Vec::new()));
+        return Ok(Progress::Done { stale_holders: Vec::new() });
     };
 
     let verdict = secret.verdict.clone().unwrap_or_default();
     let mut lagging = holders::lagging_lines(&secret.lagging);
     if verdict::satisfies(&verdict, wait_for) {
-        return Ok(Progress::Done(done_text(secret, goal), lagging));
+        return Ok(Progress::Done { stale_holders: lagging });
     }
+
+    let name = secret.spec().name.clone();
+    let version = secret.current;
     if verdict.state() == ChangeState::Failed {
         let mut advice = verdict::advice(&verdict);
         if verdict.rollbacks.is_empty() {
@@ -233,10 +250,37 @@ fn check_progress(
         return Err(WaitError::Failing { name, version, lagging, advice });
     }
 
-    let blind_spots = secret.blind_spots.iter().map(|text| out::printable(text));
-    let first =
-        verdict.holder.as_ref().map(holders::lagging_text).or_else(|| blind_spots.clone().next());
-    let text = format!("waiting {INTERRUPT_NOTE}: {}", first.unwrap_or_default());
-    lagging.extend(blind_spots);
-    Ok(Progress::Waiting(text, WaitError::Lagging { name, version, lagging }))
+    let blocker = match &verdict.holder {
+        Some(holder) => holders::lagging_text(holder),
+        None => secret.blind_spots.first().map_or_default(|text| out::printable(text)),
+    };
+    let text = format!("waiting {INTERRUPT_NOTE}: {blocker}");
+    lagging.extend(secret.blind_spots.iter().map(|text| out::printable(text)));
+    Ok(Progress::Waiting { text, on_timeout: WaitError::Lagging { name, version, lagging } })
+}
+
+/// Checks a version that is not current, which is worth waiting for only while its canary runs.
+fn check_canary(class: Class, secret: &v1::Secret, version: u32) -> Result<Progress, WaitError> {
+    let name = secret.spec().name.clone();
+    let current = secret.current;
+    let Some(canary) = secret.canary.as_ref().filter(|canary| canary.version == version) else {
+        return Err(WaitError::Replaced { name, version, current });
+    };
+
+    match canary.state() {
+        CanaryState::Running => {
+            let testers = secret.holders.iter().filter(|holder| holder.version == version);
+            let count: u64 = testers.map(holders::total).sum();
+            let text = format!(
+                "watching the canary of v{version} (in use by {count} so far); Ctrl-C does not stop the canary"
+            );
+            Ok(Progress::Waiting {
+                text,
+                on_timeout: WaitError::CanaryRuns { class, name, version },
+            })
+        }
+        CanaryState::Untested => Err(WaitError::Untested { class, name, version }),
+        CanaryState::Passed => Err(WaitError::Replaced { name, version, current }),
+        _ => Err(WaitError::Canary { name, outcome: holders::canary_text(canary), current }),
+    }
 }

@@ -18,6 +18,7 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 
+/// Opens a folder in the editor until the result is acceptable or the user gives up, and saves it.
 pub(crate) async fn edit(
     host: &Host,
     folder: &Folder,
@@ -51,8 +52,9 @@ pub(crate) async fn edit(
             return Err(failure);
         }
     };
-
     drop(draft);
+
+    // A script may change values without `--yes`, but not remove them.
     let needs_confirmation = is_interactive || batch.removes();
     confirm::proceed(host, yes || !needs_confirmation, "this removes secrets")?;
     batch.apply(&client, Some(wait)).await
@@ -84,6 +86,7 @@ async fn preview(host: &Host, batch: &Batch) -> Result<Client, Failure> {
     Ok(client)
 }
 
+/// Returns the batch that turns `before` into the edited file, or why the file is invalid.
 fn compare(
     folder: &Folder,
     before: &BTreeMap<String, ReadSecret>,
@@ -109,9 +112,7 @@ fn compare(
     }
 
     if after.is_empty() && !before.is_empty() {
-        return Err(
-            "the file is empty (to remove a whole folder, use 'coffer secret rm')".to_owned()
-        );
+        return Err("the file is empty (to remove a whole folder, use 'coffer secret rm')".into());
     }
 
     let mut batch = Batch::new(folder.as_str());

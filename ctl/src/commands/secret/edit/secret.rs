@@ -46,12 +46,12 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
         value.trim_newline();
     }
 
-    let number = if value.expose() == before.value.expose() {
-        0
-    } else {
-        let expected = NonZeroU64::new(before.version_index);
-        store(host, Class::Secret, name, expected, value, before.is_object).await?
-    };
+    if value.expose() == before.value.expose() {
+        return Ok(out::text(rotate::format_result(name, rotate::UNCHANGED))?);
+    }
+
+    let expected = NonZeroU64::new(before.version_index);
+    let number = store(host, Class::Secret, name, expected, value, before.is_object).await?;
     Ok(out::text(rotate::format_result(name, number))?)
 }
 
@@ -76,15 +76,9 @@ pub(super) fn memory_dir() -> Result<PathBuf, Failure> {
 pub(super) fn confine_editor_files(dir: &Path, editor: &str, command: &mut Command) {
     command.env("TMPDIR", dir).env("XDG_STATE_HOME", dir);
     if is_vim(editor) {
-        command.args([
-            "-n",
-            "-i",
-            "NONE",
-            "-c",
-            "setlocal noundofile",
-            "-c",
-            "set nobackup nowritebackup",
-        ]);
+        // Turn off the swap file and `.viminfo`, and then the undo and backup files.
+        command.args(["-n", "-i", "NONE"]);
+        command.args(["-c", "setlocal noundofile", "-c", "set nobackup nowritebackup"]);
     }
 }
 
