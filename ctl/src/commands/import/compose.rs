@@ -23,12 +23,11 @@ use std::path::Path;
 use coffer_core::environment::{Folder, SOCKET};
 use coffer_core::name::Folded;
 use coffer_core::placeholder;
-use coffer_core::secret::Class;
 use coffer_core::words::{quoted, truncated_list};
 use coffer_http::unix::percent_encode_for_docker;
 use serde_json::{Value, json};
 
-use super::report::{Line, Outcome, Report};
+use super::report::{Outcome, Report};
 use crate::args::{ImportComposeArgs, SetupArgs, SetupDockerArgs};
 use crate::client::{Client, ReadSecret};
 use crate::commands::secret::batch::Batch;
@@ -47,6 +46,7 @@ use project::{Project, Texts};
 use volume::AppVolume;
 
 const NAMES_SHOWN: usize = 10;
+const SERVICES_SHOWN: usize = 3;
 
 /// The files as they will be, and the configuration that they must then produce.
 struct Rewrite {
@@ -74,11 +74,7 @@ pub(super) async fn import(
     let is_table = format == Format::Table;
     let folder = &args.prefix;
 
-    let mut project = Project::open(&args.project)?;
-    // `check_host` reports an engine that does not respond.
-    let engine = setup::ask_engine("/info").await.unwrap_or_default();
-    project.default_runtime = engine["DefaultRuntime"].as_str().unwrap_or_default().to_owned();
-
+    let project = open_project(args).await?;
     let client = Client::connect(host).await?;
     let mut volume = AppVolume::find(&client, args, &project).await?;
     volume.require_permissions(&client, folder).await?;
@@ -87,10 +83,10 @@ pub(super) async fn import(
     let choices = choose(args, &project)?;
     let plan = Plan::new(&project, folder, &volume.tag, &choices.keep)?;
     project.require_files_of(&running_containers(&plan).await)?;
-    let paths: BTreeSet<_> =
-        (project.references().map(|reference| placeholder::split(reference).1))
-            .chain(plan.moved().map(|entry| entry.path.as_str()))
-            .collect();
+
+    // The volume needs the values of earlier imports too.
+    let earlier = project.references().map(placeholder::split).map(|(_tag, path)| path);
+    let paths: BTreeSet<_> = earlier.chain(plan.moved().map(|entry| entry.path.as_str())).collect();
 
     let (batch, report) = compare(&client, args, &plan, &paths).await?;
     if !report.is_empty() {
@@ -107,13 +103,14 @@ pub(super) async fn import(
 
     let rewrite = Rewrite::new(&plan, &choices, volume.name(), args)?;
     if !batch.is_empty() {
+        // Learn from a dry run whether the managers would refuse, before anything is changed.
         batch.send(&client, true).await?;
     }
     if is_table {
         out::line(describe(&plan, &choices, &volume))?;
     }
 
-    let needs_runtime = check_host(local, args.dry_run, is_table).await?;
+    let needs_runtime = check_host(local, args, &format).await?;
     if args.dry_run {
         if is_table {
             out::line("This was a dry run: nothing was changed.")?;
@@ -126,14 +123,12 @@ pub(super) async fn import(
         require_backups(host, &client).await?;
     }
     if needs_runtime {
-        let setup = SetupDockerArgs {
-            setup: SetupArgs { yes: args.yes, dry_run: false, remove: false },
-            engine: args.engine.clone(),
-        };
-        setup::run(local, &setup).await?;
+        let setup = SetupArgs { yes: args.yes, dry_run: false, remove: false };
+        setup::run(local, &SetupDockerArgs { setup, engine: args.engine.clone() }).await?;
     }
 
-    // The connection may have closed during the questions.
+    // Reconnect, since the connection may have closed during the questions. The module's comment
+    // explains the order of these steps.
     let client = Client::connect(host).await?;
     store(&client, &batch, &plan, folder).await?;
     volume.apply(&client, &paths).await?;
@@ -146,6 +141,14 @@ pub(super) async fn import(
         out::error_line(text);
     }
     Ok(())
+}
+
+async fn open_project(args: &ImportComposeArgs) -> Result<Project, Failure> {
+    let mut project = Project::open(&args.project)?;
+    // `check_host` reports an engine that does not respond.
+    let engine = setup::ask_engine("/info").await.unwrap_or_default();
+    engine["DefaultRuntime"].as_str().unwrap_or_default().clone_into(&mut project.default_runtime);
+    Ok(project)
 }
 
 async fn running_containers(plan: &Plan<'_>) -> Value {
@@ -161,9 +164,7 @@ fn choose(args: &ImportComposeArgs, project: &Project) -> Result<Choices, Failur
     for name in &args.keep {
         let mut values = project.env_files.iter().filter_map(|file| file.value_of(name)).peekable();
         if values.peek().is_none() {
-            return Err(Failure::new(format_args!(
-                "cannot keep {name}, because no env file sets it"
-            )));
+            return Err(Failure::new(format!("cannot keep {name}, because no env file sets it")));
         }
         if values.any(|content| placeholder::references(&content.text).next().is_some()) {
             return Err(Failure::new(format_args!(
@@ -189,9 +190,8 @@ async fn compare(
     let listed = folder::list_prefix(client, folder.as_str()).await?;
     let exists = |path: &str| listed.contains_key(&Folded::of(&format!("{folder}{path}")));
 
-    let lacking =
-        paths.iter().filter(|path| !exists(path) && plan.moved().all(|entry| entry.path != **path));
-    let lacking: Vec<_> = lacking.map(|path| (*path).to_owned()).collect();
+    let mut lacking: Vec<_> = paths.iter().map(|path| (*path).to_owned()).collect();
+    lacking.retain(|path| !exists(path) && plan.moved().all(|entry| entry.path != *path));
     if !lacking.is_empty() {
         return Err(Failure::new(format_args!(
             "the env files have placeholders for {}, which {folder} does not have. Check --prefix, bring them back with 'coffer secret undelete', or correct their lines",
@@ -209,10 +209,8 @@ async fn compare(
     for entry in &plan.entries {
         let file = plan.project.env_files[entry.file].name.display();
         let source = format!("{file}:{} {}", entry.line, entry.name);
-        let class = Class::Secret;
-        if let Some(detail) = entry.blocker.clone() {
-            let outcome = Outcome::Stays;
-            report.add(Line { class, source, name: String::new(), outcome, detail });
+        if let Some(blocker) = &entry.blocker {
+            report.add_secret(source, String::new(), Outcome::Stays.with(blocker));
             continue;
         }
 
@@ -226,17 +224,8 @@ async fn compare(
         if outcome == Outcome::Differs {
             differing.push(entry.path.clone());
         }
-
-        let users =
-            uses.iter().filter(|(_, references)| references.contains(entry.reference.as_str()));
-        let users: Vec<_> = users.map(|(service, _)| (*service).to_owned()).collect();
-        let detail = if users.is_empty() {
-            "no service uses it".to_owned()
-        } else {
-            format!("for {}", truncated_list(&users, 3))
-        };
-        let name = format!("{folder}{}", entry.path);
-        report.add(Line { class, source, name, outcome, detail });
+        let detail = describe_users(&uses, &entry.reference);
+        report.add_secret(source, format!("{folder}{}", entry.path), outcome.with(detail));
     }
 
     if !differing.is_empty() && !args.rotate {
@@ -246,6 +235,16 @@ async fn compare(
         )));
     }
     Ok((batch, report))
+}
+
+/// Names the services that use a reference. `uses` has the references of each service.
+fn describe_users(uses: &BTreeMap<&str, BTreeSet<&str>>, reference: &str) -> String {
+    let users = uses.iter().filter(|(_, references)| references.contains(reference));
+    let users: Vec<_> = users.map(|(service, _)| (*service).to_owned()).collect();
+    if users.is_empty() {
+        return "no service uses it".to_owned();
+    }
+    format!("for {}", truncated_list(&users, SERVICES_SHOWN))
 }
 
 async fn read_current<'a>(
@@ -281,33 +280,37 @@ async fn store(
     Ok(())
 }
 
-/// Checks that this host can give containers their values. Returns whether it lacks the runtime.
-async fn check_host(local: &Host, is_dry_run: bool, can_ask: bool) -> Result<bool, Failure> {
+/// Checks that this host can give containers their values. A dry run only warns if it cannot.
+/// Returns whether Docker still needs Coffer's runtime.
+async fn check_host(
+    local: &Host,
+    args: &ImportComposeArgs,
+    format: &Format,
+) -> Result<bool, Failure> {
     let registered = setup::registered_program().await.map_err(|error| {
         Failure::from(error)
             .with_note("Start Docker, and run this command as a user who may use it.")
     })?;
-    let needs_runtime = !registered.is_some_and(|program| program.is_file());
-    let can_set_up = can_ask && rustix::process::geteuid().is_root();
+    let has_runtime = registered.is_some_and(|program| program.is_file());
+    // The setup's questions would mix with output that is meant for a script.
+    let can_set_up = *format == Format::Table && rustix::process::geteuid().is_root();
 
     let problem = if !local.path().with_file_name(SOCKET).exists() {
         format!("cofferd does not serve volumes to Docker on this host: {}", setup::DRIVER_HINT)
-    } else if needs_runtime && !can_set_up {
-        "Docker does not have Coffer's runtime: run 'coffer volume setup-docker' as root".to_owned()
+    } else if has_runtime {
+        return Ok(false);
+    } else if can_set_up {
+        out::line("Docker does not have Coffer's runtime yet, so this command offers to add it.")?;
+        return Ok(true);
     } else {
-        if needs_runtime {
-            out::line(
-                "Docker does not have Coffer's runtime yet, so this command offers to add it.",
-            )?;
-        }
-        return Ok(needs_runtime);
+        "Docker does not have Coffer's runtime: run 'coffer volume setup-docker' as root".to_owned()
     };
 
-    if !is_dry_run {
+    if !args.dry_run {
         return Err(Failure::new(problem).with_note("Nothing was changed."));
     }
     out::notice("warning: ", &problem);
-    Ok(needs_runtime)
+    Ok(!has_runtime)
 }
 
 async fn require_backups(host: &Host, client: &Client) -> Result<(), Failure> {
@@ -328,7 +331,7 @@ async fn require_backups(host: &Host, client: &Client) -> Result<(), Failure> {
     )))
 }
 
-/// Describes the effects beyond the report's.
+/// Describes what the import does besides moving the values that the report lists.
 fn describe(plan: &Plan<'_>, choices: &Choices, volume: &AppVolume) -> String {
     let services = config::uses(&plan.config).into_keys();
     let (restarted, others): (Vec<_>, Vec<_>) =
@@ -338,19 +341,15 @@ fn describe(plan: &Plan<'_>, choices: &Choices, volume: &AppVolume) -> String {
     lines.extend(volume.describe_change());
     lines.push(format!("{OVERRIDE} gives the volume to the services that use it."));
     if !restarted.is_empty() {
-        lines.push(format!(
-            "These restart when a value that they use changes: {}",
-            restarted.join(", ")
-        ));
+        let names = restarted.join(", ");
+        lines.push(format!("These restart when a value that they use changes: {names}"));
     }
     if !others.is_empty() {
         lines.push(format!("These do not restart: {}", others.join(", ")));
     }
     if plan.moved().next().is_some() {
-        lines.push(
-            "A backup of this directory will no longer have the values that move.".to_owned(),
-        );
-        lines.push("After a reboot, the app starts once cofferd has its values.".to_owned());
+        lines.push("A backup of this directory will no longer have the values that move.".into());
+        lines.push("After a reboot, the app starts once cofferd has its values.".into());
     }
     lines.iter().map(|line| out::printable(line)).collect::<Vec<_>>().join("\n")
 }
@@ -363,13 +362,12 @@ fn next_steps(plan: &Plan<'_>, folder: &Folder) -> String {
     ];
 
     if plan.moved().next().is_some() {
-        lines
-            .push("Run it now: until then, no rotation reaches the running containers.".to_owned());
-        lines.push(
-            "The old values may remain in Docker's files and in Git, so rotate the secret ones:"
-                .to_owned(),
-        );
-        lines.push(format!("  coffer secret edit --wait {}", quoted(folder)));
+        lines.push(format!(
+            "Run it now: until then, no rotation reaches the running containers.\n\
+             The old values may remain in Docker's files and in Git, so rotate the secret ones:\n  \
+             coffer secret edit --wait {}",
+            quoted(folder)
+        ));
     }
     lines.join("\n")
 }
@@ -402,7 +400,8 @@ impl Rewrite {
     fn apply(&self, project: &Project, choices: &Choices) -> Result<(), Failure> {
         project.env_files.iter().try_for_each(env_file::EnvFile::require_unchanged)?;
 
-        // Nothing is read again here, because the directory's owner could have swapped a file.
+        // New files take their owner and mode from the Compose file. For the others, nothing is read
+        // again here, because the directory's owner could have swapped a file.
         let model = project.files[0].metadata().map_err(Failure::startup)?;
         let override_path = project.override_path();
         let mut changes = vec![Change {
@@ -412,19 +411,20 @@ impl Rewrite {
             new: &self.override_text,
         }];
         for (file, text) in project.env_files.iter().zip(&self.texts) {
-            let old = file.metadata.is_some().then(|| file.text.as_str());
-            let metadata = file.metadata.as_ref().unwrap_or(&model);
-            let change = Change { path: &file.path, metadata, old, new: text };
-            changes.extend((file.text != *text).then_some(change));
+            if file.text != *text {
+                // Only a file that does not exist yet has no metadata.
+                let old = file.metadata.as_ref().map(|_| file.text.as_str());
+                let metadata = file.metadata.as_ref().unwrap_or(&model);
+                changes.push(Change { path: &file.path, metadata, old, new: text });
+            }
         }
 
         for change in changes.iter().filter(|change| change.old != Some(change.new)) {
             env_file::write(change.path, change.new, change.metadata)?;
         }
-        if project
-            .config_as_used()
-            .is_some_and(|config| config::filled(&config, &BTreeMap::new()) == self.expected)
-        {
+        let actual =
+            project.config_as_used().map(|config| config::filled(&config, &BTreeMap::new()));
+        if actual.as_ref() == Some(&self.expected) {
             return Ok(());
         }
 

@@ -55,28 +55,21 @@ pub(super) async fn import(
     let mut target = Target::open(host, args, &[Class::Secret]).await?;
     for name in names {
         let source = name.to_string_lossy().into_owned();
-        let file = match open(&dir, &name) {
-            Ok(file) => file,
-            Err(EntryError::Skipped(reason)) => {
-                target.skip(source, reason);
-                continue;
-            }
-            Err(EntryError::Failed(reason)) => {
-                target.fail(source, reason);
-                continue;
-            }
-        };
-
-        let value = Plaintext::read(Class::Secret, &source, || Ok(file));
-        let looks_like_echo = value.as_ref().is_ok_and(Plaintext::looks_like_echo);
-        let note = if looks_like_echo { "it ends with a newline, which was kept" } else { "" };
-        let class = Class::Secret;
-        let labels = Labels::new();
-        let name = source.clone();
-        target.import_value(SourceValue { class, source, name, labels, value, note }).await;
+        match open(&dir, &name) {
+            Ok(file) => target.import_value(read(source, file)).await,
+            Err(EntryError::Skipped(reason)) => target.skip(source, reason),
+            Err(EntryError::Failed(reason)) => target.fail(source, reason),
+        }
     }
-
     target.finish(&dir_name)
+}
+
+fn read(source: String, file: File) -> SourceValue {
+    let class = Class::Secret;
+    let value = Plaintext::read(class, &source, || Ok(file));
+    let looks_like_echo = value.as_ref().is_ok_and(Plaintext::looks_like_echo);
+    let note = if looks_like_echo { "it ends with a newline, which was kept" } else { "" };
+    SourceValue { class, name: source.clone(), source, labels: Labels::new(), value, note }
 }
 
 /// Returns the directory's entry names, sorted. Reads at most `IMPORT_MAX + 1` entries, which is
@@ -113,6 +106,7 @@ fn open(dir: &File, name: &OsStr) -> Result<File, EntryError> {
     if is_hidden(Path::new(name)) {
         return Err(EntryError::Skipped("a hidden file"));
     }
+
     // Use `NONBLOCK` so that a FIFO without a writer does not hang the open.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = match open_beneath(dir, name, flags) {
@@ -126,6 +120,8 @@ fn open(dir: &File, name: &OsStr) -> Result<File, EntryError> {
         }
         Err(error) => return Err(EntryError::Failed(os_error(&io::Error::from(error)))),
     };
+
+    // Check the open file and not its path, which could have been swapped in the meantime.
     match file.metadata() {
         Ok(metadata) if metadata.is_file() => Ok(file),
         Ok(metadata) if metadata.is_dir() => {

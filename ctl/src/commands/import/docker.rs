@@ -57,6 +57,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
         import_object(&mut target, Class::Config, &config, value).await;
     }
 
+    // Reading a secret takes a container, so do that only for the values that will be stored.
     let (to_read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(|secret| {
         secret.blocker.is_none() && target.needs_value(Class::Secret, &secret.name)
     });
@@ -103,23 +104,24 @@ async fn read_all(
 
     for batch in secrets.chunks(MOUNTED_MAX) {
         let service = OneTimeService::new(engine, batch);
-        let result = match service.create(image, &node_id).await {
+        // Only the wait may be interrupted. A request that is cut short could still create the
+        // service after its removal.
+        let values = match service.create(image, &node_id).await {
             Ok(()) => tokio::select! {
-                result = service.read() => Some(result),
-                () = signals.next() => None,
+                values = service.read() => Ok(values),
+                () = signals.next() => Err(DockerError::Interrupted),
             },
-            Err(error) => Some(Err(error)),
+            Err(error) => Ok(Err(error)),
         };
 
         if let Err(error) = service.remove().await {
             let name = service.name();
-            let hint = format!(
-                "cannot remove the temporary service ({error}); run 'docker service rm {name}' in the old swarm"
-            );
-            target.fail(format!("service {name}"), hint);
+            let hint = format!("run 'docker service rm {name}' in the old swarm");
+            let reason = format!("cannot remove the temporary service ({error}); {hint}");
+            target.fail(format!("service {name}"), reason);
         }
 
-        let import = import_batch(target, batch, result.ok_or(DockerError::Interrupted)?);
+        let import = import_batch(target, batch, values?);
         tokio::select! {
             () = import => {}
             () = signals.next() => return Err(DockerError::Interrupted.into()),

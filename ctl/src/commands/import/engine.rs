@@ -65,12 +65,12 @@ impl Engine {
             .header(HOST, "docker")
             .header(USER_AGENT, http::AGENT)
             .header(CONTENT_TYPE, "application/json")
-            .body(body.map_or_else(String::new, Value::to_string))
+            .body(body.map_or_default(Value::to_string))
             .expect("paths are percent-encoded");
 
-        let http_error = |reason| EngineError::Http { socket: self.0.clone(), reason };
-        let response =
-            http::send(UnixStream::connect(&self.0), request).await.map_err(http_error)?;
+        let response = http::send(UnixStream::connect(&self.0), request)
+            .await
+            .map_err(|reason| EngineError::Http { socket: self.0.clone(), reason })?;
 
         let parsed = match response.text() {
             "" => Ok(Value::Null),
@@ -80,8 +80,9 @@ impl Engine {
             return parsed;
         }
 
-        let parsed = parsed.unwrap_or_default();
-        let text = parsed["message"].as_str().unwrap_or(response.status.as_str()).to_owned();
+        // An error that does not come from Docker itself may have a body that is not JSON.
+        let error = parsed.unwrap_or_default();
+        let text = error["message"].as_str().unwrap_or(response.status.as_str()).to_owned();
         Err(EngineError::Refused { status: response.status, text })
     }
 

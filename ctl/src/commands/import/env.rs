@@ -5,13 +5,12 @@ use std::path::Path;
 
 use coffer_core::environment::{Folder, is_dangerous, parse_value, variable_for};
 use coffer_core::name::{Folded, SecretName};
-use coffer_core::secret::Class;
 use coffer_core::words::{quoted, truncated_list};
 use coffer_shared::dotenv::{self, Content, DotenvError, Variable};
 use zeroize::Zeroizing;
 
 use super::compose::DEFAULT_FILES;
-use super::report::{Line, Outcome, Report};
+use super::report::{Outcome, Report, Status};
 use crate::args::ImportArgs;
 use crate::args::folders::ChangeWaitArgs;
 use crate::client::{Client, ReadSecret, print_notices};
@@ -74,13 +73,16 @@ pub(super) async fn import(
         if batch.is_empty() { None } else { Some(batch.send(&client, args.dry_run).await?) };
 
     report.print(&format)?;
-    notices.iter().for_each(print_notices);
+    if let Some(notices) = &notices {
+        print_notices(notices);
+    }
     print_warnings(path, &args.prefix, &variables);
 
     if format == Format::Table && args.dry_run {
         out::line("This was a dry run: nothing was changed.")?;
     } else if format == Format::Table && !batch.is_empty() {
         match Folder::parse(&args.prefix) {
+            // This import has created the folder.
             Ok(folder) if existing.is_empty() => out::line(next_steps(&folder, &variables))?,
             _ => out::line(batch.undo_text())?,
         }
@@ -113,12 +115,11 @@ async fn read_existing(
     Ok(existing)
 }
 
+/// Warns about a prefix, values or a file that may not do what the user expects.
 fn print_warnings(path: &Path, prefix: &str, variables: &[Variable]) {
     if prefix.contains('/') && prefix.ends_with(char::is_alphanumeric) {
-        out::notice(
-            "warning: ",
-            &format!("{prefix} is not a folder, because it does not end with '/'"),
-        );
+        let text = format!("{prefix} is not a folder, because it does not end with '/'");
+        out::notice("warning: ", &text);
     }
 
     let with_references: Vec<_> = variables
@@ -128,12 +129,10 @@ fn print_warnings(path: &Path, prefix: &str, variables: &[Variable]) {
         .collect();
     if !with_references.is_empty() {
         let names = truncated_list(&with_references, NAMES_SHOWN);
-        out::notice(
-            "warning: ",
-            &format!(
-                "programs will get the '$' references in {names} as they are. Write these values out with 'coffer secret edit' first."
-            ),
+        let text = format!(
+            "programs will get the '$' references in {names} as they are. Write these values out with 'coffer secret edit' first."
         );
+        out::notice("warning: ", &text);
     }
 
     let is_file = path != Path::new("-");
@@ -142,58 +141,67 @@ fn print_warnings(path: &Path, prefix: &str, variables: &[Variable]) {
     }
 }
 
-/// `existing` has the names that are in use, with their values if they may be rotated.
+/// Decides what to do with each variable. `existing` has the names that are in use, with their
+/// values if they may be rotated.
 fn plan(
     args: &ImportArgs,
     variables: &[Variable],
     existing: &BTreeMap<Folded, Option<ReadSecret>>,
 ) -> Result<(Batch, Report), Failure> {
     let defined = variables.iter().filter(|variable| variable.value.is_some());
-    let last: BTreeMap<_, _> = defined.map(|variable| (&variable.name, variable)).collect();
+    let last_definitions: BTreeMap<_, _> =
+        defined.map(|variable| (&variable.name, variable)).collect();
 
     let mut batch = Batch::new(&args.prefix);
     batch.labels = args.labels.iter().cloned().collect();
     let mut report = Report::default();
     let mut errors = Vec::new();
-    let mut sources = BTreeMap::new();
+    let mut names_by_variable = BTreeMap::new();
 
-    for variable @ Variable { name, line, value } in variables {
+    for variable @ Variable { name, line, .. } in variables {
+        let source = format!("line {line}");
         let path = format!("{}{name}", args.prefix);
-        let (outcome, detail) = match value {
-            None => (Outcome::Skipped, format!("{name} takes its value from the environment")),
-            Some(_) if name.starts_with("COMPOSE_") => (
-                Outcome::Skipped,
-                format!("{name} is a setting of Compose, and must stay in the file"),
-            ),
-            Some(_) if !std::ptr::eq(last[name], variable) => {
-                (Outcome::Skipped, format!("{name} is redefined on line {}", last[name].line))
-            }
-            Some(content) if content.text.is_empty() && !path.contains('/') => {
-                (Outcome::Skipped, format!("{name} is empty, which needs a --prefix with a '/'"))
-            }
-            Some(content) => {
-                let twin = variable_for(name).and_then(|key| sources.insert(key, name));
-                if let Err(reason) = validate(&path, content, twin) {
-                    errors.push(format!("line {line}: {name}: {reason}"));
-                }
-                add(&mut batch, args, name, content, existing.get(&Folded::of(&path)))
+        let content = match content_to_import(variable, &last_definitions, &path) {
+            Ok(content) => content,
+            Err(reason) => {
+                report.add_secret(source, String::new(), Outcome::Skipped.with(reason));
+                continue;
             }
         };
 
-        let name = if outcome == Outcome::Skipped { String::new() } else { path };
-        report.add(Line {
-            class: Class::Secret,
-            source: format!("line {line}"),
-            name,
-            outcome,
-            detail,
-        });
+        let twin = variable_for(name).and_then(|key| names_by_variable.insert(key, name));
+        if let Err(reason) = validate(&path, content, twin) {
+            errors.push(format!("{source}: {name}: {reason}"));
+        }
+        let status = add(&mut batch, args, name, content, existing.get(&Folded::of(&path)));
+        report.add_secret(source, path, status);
     }
 
-    if errors.is_empty() {
-        Ok((batch, report))
-    } else {
-        Err(Failure::new(errors.join("\n")).with_note("Nothing was imported."))
+    if !errors.is_empty() {
+        return Err(Failure::new(errors.join("\n")).with_note("Nothing was imported."));
+    }
+    Ok((batch, report))
+}
+
+/// Returns the value to store as the secret `path`, or the reason to skip this variable.
+fn content_to_import<'a>(
+    variable: &'a Variable,
+    last_definitions: &BTreeMap<&String, &Variable>,
+    path: &str,
+) -> Result<&'a Content, String> {
+    let name = &variable.name;
+    match &variable.value {
+        None => Err(format!("{name} takes its value from the environment")),
+        Some(_) if name.starts_with("COMPOSE_") => {
+            Err(format!("{name} is a setting of Compose, and must stay in the file"))
+        }
+        Some(_) if !std::ptr::eq(last_definitions[name], variable) => {
+            Err(format!("{name} is redefined on line {}", last_definitions[name].line))
+        }
+        Some(content) if content.text.is_empty() && !path.contains('/') => {
+            Err(format!("{name} is empty, which needs a --prefix with a '/'"))
+        }
+        Some(content) => Ok(content),
     }
 }
 
@@ -205,24 +213,25 @@ fn validate(path: &str, content: &Content, twin: Option<&String>) -> Result<(), 
     twin.map_or(Ok(()), |twin| Err(format!("{twin} sets the same variable")))
 }
 
+/// Adds a value to the batch, unless its name is in use and may not be rotated.
 fn add(
     batch: &mut Batch,
     args: &ImportArgs,
     name: &str,
     content: &Content,
     existing: Option<&Option<ReadSecret>>,
-) -> (Outcome, String) {
+) -> Status {
     if let Some(None) = existing {
-        return (Outcome::Exists, "not changed: pass --rotate to update it".to_owned());
+        return Outcome::Exists.with("not changed: pass --rotate to update it");
     }
 
     let is_changed = batch.set(name, content.text.as_bytes(), existing.and_then(Option::as_ref));
-    let outcome = match (existing.is_some(), args.dry_run) {
+    let outcome = match existing {
         _ if !is_changed => Outcome::Same,
-        (true, true) => Outcome::Differs,
-        (true, false) => Outcome::Rotated,
-        (false, true) => Outcome::New,
-        (false, false) => Outcome::Created,
+        Some(_) if args.dry_run => Outcome::Differs,
+        Some(_) => Outcome::Rotated,
+        None if args.dry_run => Outcome::New,
+        None => Outcome::Created,
     };
 
     let mut notes = Vec::new();
@@ -239,7 +248,7 @@ fn add(
         }
         Some(_) => {}
     }
-    (outcome, notes.join("; "))
+    outcome.with(notes.join("; "))
 }
 
 fn next_steps(folder: &Folder, variables: &[Variable]) -> String {

@@ -9,7 +9,7 @@ use coffer_core::limits::VERSIONS_KEPT_MAX;
 use coffer_core::secret::Class;
 use coffer_proto::v1::{KvMetadata, KvVersion};
 
-use super::report::Outcome;
+use super::report::{Outcome, Status};
 use super::target::Target;
 use super::vault::{PathError, Source};
 use crate::client::{CallError, Client};
@@ -25,48 +25,43 @@ pub(super) struct SecretImport<'a> {
 }
 
 impl SecretImport<'_> {
-    /// Imports the secret, and returns the outcome and details for the report.
-    pub(super) async fn import(
-        mut self,
-        target: &mut Target,
-    ) -> Result<(Outcome, String), PathError> {
+    /// Copies whatever the destination lacks, and returns the status for the report.
+    pub(super) async fn import(mut self, target: &mut Target) -> Result<Status, PathError> {
         let exists =
             target.reserve_name(Class::Secret, self.name, self.path).map_err(PathError::Refused)?;
         let client = &target.client;
         let existing =
             if exists { client.inspect_history(self.name).await? } else { KvMetadata::default() };
 
+        // Labels that exist only here are kept, and those of `--label` override all others.
         let labels = [&existing.labels, &self.metadata.labels, &target.labels];
         self.metadata.labels = labels.into_iter().flat_map(Clone::clone).collect();
 
-        let can_continue = self.can_append_to(&existing);
-        let has_metadata = (&existing.labels, existing.settings)
-            == (&self.metadata.labels, self.metadata.settings);
+        let can_append = self.can_append_to(&existing);
+        let has_all_versions = can_append && existing.current == self.metadata.current;
+        let has_metadata =
+            existing.labels == self.metadata.labels && existing.settings == self.metadata.settings;
         let deletions = self.deletions(&existing);
-        if can_continue
-            && has_metadata
-            && deletions.is_empty()
-            && existing.current == self.metadata.current
-        {
-            return Ok((Outcome::Same, String::new()));
+        if has_all_versions && has_metadata && deletions.is_empty() {
+            return Ok(Outcome::Same.with(""));
         }
 
         if exists && (target.is_dry_run || !target.rotates) {
             let detail = "its versions or metadata differ from the source: --rotate updates it";
-            return Ok((Outcome::Exists, detail.to_owned()));
+            return Ok(Outcome::Exists.with(detail));
         }
         if target.is_dry_run {
-            return Ok((Outcome::New, self.describe_omissions(0)));
+            return Ok(Outcome::New.with(self.describe_omissions(0)));
         }
-
-        if !can_continue {
+        if !can_append {
             return self.rotate(target).await;
         }
+
         if !has_metadata {
             client.import_metadata(self.name, &self.metadata).await?;
         }
-
-        // Each version is current for a moment, so programs would receive outdated values.
+        // Each copied version is current for a moment, so a secret that is in use gets only the
+        // newest. Otherwise its programs would receive outdated values.
         let has_holders =
             exists && !client.inspect_secret(Class::Secret, self.name).await?.holders.is_empty();
         self.append(client, existing.current, has_holders).await?;
@@ -74,10 +69,8 @@ impl SecretImport<'_> {
             client.import_deletion(self.name, version).await?;
         }
 
-        Ok((
-            if exists { Outcome::Rotated } else { Outcome::Created },
-            self.describe_omissions(existing.current),
-        ))
+        let outcome = if exists { Outcome::Rotated } else { Outcome::Created };
+        Ok(outcome.with(self.describe_omissions(existing.current)))
     }
 
     /// Returns whether the source's versions can follow the `existing` ones under their own
@@ -103,7 +96,8 @@ impl SecretImport<'_> {
                 .version(copy.number)
                 .filter(|version| version.created_at == copy.created_at)?;
             let is_deleted = copy.is_readable && !original.is_readable;
-            (is_deleted || original.is_destroyed && !copy.is_destroyed).then_some(original)
+            let is_destroyed = original.is_destroyed && !copy.is_destroyed;
+            (is_deleted || is_destroyed).then_some(original)
         });
         changed.collect()
     }
@@ -137,23 +131,20 @@ impl SecretImport<'_> {
     }
 
     /// Copies only the current value, for a secret that has versions of its own.
-    async fn rotate(&self, target: &Target) -> Result<(Outcome, String), PathError> {
+    async fn rotate(&self, target: &Target) -> Result<Status, PathError> {
         let Some(value) = self.source.read_version(self.path, self.metadata.current).await? else {
-            return Ok((Outcome::Skipped, "it has no current value at the source".to_owned()));
+            return Ok(Outcome::Skipped.with("it has no current value at the source"));
         };
-        let note = "it has its own history here, so only the current value was imported";
+
         // The secret may require check-and-set.
-        let version_index =
-            target.client.inspect_secret(Class::Secret, self.name).await?.version_index;
-        Ok(
-            match target
-                .rotate(Class::Secret, self.name, value, NonZeroU64::new(version_index))
-                .await
-            {
-                (Outcome::Rotated, version) => (Outcome::Rotated, format!("{version}; {note}")),
-                other => other,
-            },
-        )
+        let secret = target.client.inspect_secret(Class::Secret, self.name).await?;
+        let expected = NonZeroU64::new(secret.version_index);
+        let mut status = target.rotate(Class::Secret, self.name, value, expected).await;
+        if status.outcome == Outcome::Rotated {
+            status.detail +=
+                "; it has its own history here, so only the current value was imported";
+        }
+        Ok(status)
     }
 
     /// Describes what cannot be copied from the versions after `current`.

@@ -29,7 +29,8 @@ pub(super) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     members(object)?.into_iter().find_map(|(literal, value)| is_match(literal).then_some(value))
 }
 
-/// Splits off the first value, returning it and the rest of the input.
+/// Splits off the first value, returning it and the rest of the input. This only finds the end of
+/// the value, which is the first delimiter outside strings and brackets, and does not validate it.
 fn split_value(json: &str) -> Option<(&str, &str)> {
     let json = json.trim_start_matches(BLANKS);
     let mut depth = 0_usize;

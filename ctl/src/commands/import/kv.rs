@@ -65,10 +65,7 @@ impl Mount {
 
     /// Returns the API path that lists a directory.
     pub(super) fn list_path(&self, folder: &str) -> String {
-        let part = match self.layout {
-            KvVersion::Plain => "",
-            KvVersion::Versioned => "/metadata",
-        };
+        let part = if self.layout == KvVersion::Versioned { "/metadata" } else { "" };
         format!("/v1/{}{part}/{}?list=true", percent_encode(&self.path), percent_encode(folder))
     }
 
@@ -80,10 +77,7 @@ impl Mount {
 
     /// Returns the API path that reads a secret.
     pub(super) fn read_path(&self, secret: &str) -> String {
-        let part = match self.layout {
-            KvVersion::Plain => "",
-            KvVersion::Versioned => "/data",
-        };
+        let part = if self.layout == KvVersion::Versioned { "/data" } else { "" };
         format!("/v1/{}{part}/{}", percent_encode(&self.path), percent_encode(secret))
     }
 

@@ -52,30 +52,30 @@ impl Settings {
     }
 }
 
+impl Version {
+    fn convert(&self, number: u32, now_ns: i64) -> Option<v1::KvVersion> {
+        let created_at = parse_time_ns(&self.created_time)?;
+        let deleted_at = parse_time_ns(&self.deletion_time)?;
+        let is_destroyed = self.destroyed;
+        // A deletion may be scheduled for the future.
+        let is_readable = !is_destroyed && (deleted_at == 0 || deleted_at > now_ns);
+        Some(v1::KvVersion { number, created_at, deleted_at, is_destroyed, is_readable })
+    }
+}
+
 /// Parses a secret's metadata. The mount's settings become the secret's own, because changing the
 /// destination mount would affect secrets that are not being imported.
 pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1::KvMetadata> {
     let Envelope::<Metadata> { data } = serde_json::from_str(response).ok()?;
     let secret = Settings::parse(response)?;
 
-    let convert = |(number, version): (u32, Version)| {
-        let created_at = parse_time_ns(&version.created_time)?;
-        let deleted_at = parse_time_ns(&version.deletion_time)?;
-        let is_readable = !version.destroyed && !(1..=now_ns).contains(&deleted_at);
-        Some(v1::KvVersion {
-            number,
-            created_at,
-            deleted_at,
-            is_destroyed: version.destroyed,
-            is_readable,
-        })
-    };
-
     // The limit must be high enough for every version, even if it was lowered or the mount's is
     // unknown.
     let limit = secret.max_versions.max(mount.max_versions);
     let count = u32::try_from(data.versions.len()).ok()?;
     let is_default = limit == 0 && count <= VersionLimit::PATH_DEFAULT.versions();
+
+    // In both settings, 0 means that none is set. The shorter of two lifetimes applies.
     let lifetimes = [secret.delete_after_secs()?, mount.delete_after_secs()?];
     let settings = v1::KvSettings {
         max_versions: Some(if is_default { 0 } else { limit.max(count).min(VERSIONS_KEPT_MAX) }),
@@ -83,8 +83,9 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
         delete_after_secs: Some(lifetimes.into_iter().filter(|secs| *secs > 0).min().unwrap_or(0)),
     };
 
+    let versions = data.versions.iter().map(|(number, version)| version.convert(*number, now_ns));
     Some(v1::KvMetadata {
-        versions: data.versions.into_iter().map(convert).collect::<Option<_>>()?,
+        versions: versions.collect::<Option<_>>()?,
         current: data.current_version,
         settings: Some(settings),
         labels: data.labels.unwrap_or_default(),

@@ -38,6 +38,12 @@ pub(super) enum Outcome {
     Failed,
 }
 
+/// An outcome, and the text that explains it.
+pub(super) struct Status {
+    pub(super) outcome: Outcome,
+    pub(super) detail: String,
+}
+
 /// The report entry for one value.
 pub(super) struct Line {
     pub(super) class: Class,
@@ -52,6 +58,10 @@ pub(super) struct Line {
 pub(super) struct Report(Vec<Line>);
 
 impl Outcome {
+    pub(super) fn with(self, detail: impl Into<String>) -> Status {
+        Status { outcome: self, detail: detail.into() }
+    }
+
     fn word(self) -> &'static str {
         match self {
             Self::New => "new",
@@ -70,6 +80,12 @@ impl Outcome {
 impl Report {
     pub(super) fn add(&mut self, line: Line) {
         self.0.push(line);
+    }
+
+    /// Adds the entry for a secret. `name` is empty if the value is not imported.
+    pub(super) fn add_secret(&mut self, source: String, name: String, status: Status) {
+        let Status { outcome, detail } = status;
+        self.add(Line { class: Class::Secret, source, name, outcome, detail });
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -107,13 +123,8 @@ impl Report {
 
 fn row(line: &Line) -> Row {
     let Line { class, source, name, outcome, detail } = line;
-    let cells = vec![
-        source.clone(),
-        name.clone(),
-        outcome.word().to_owned(),
-        detail.clone(),
-        class.to_string(),
-    ];
+    let result = outcome.word().to_owned();
+    let cells = vec![source.clone(), name.clone(), result, detail.clone(), class.to_string()];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 

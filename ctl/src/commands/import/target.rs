@@ -7,9 +7,9 @@ use coffer_core::name::{Folded, NameError, SecretName, escape_path};
 use coffer_core::secret::Class;
 use coffer_core::words::quoted;
 
-use super::report::{Line, Outcome, Report};
+use super::report::{Line, Outcome, Report, Status};
 use crate::args::ImportArgs;
-use crate::client::{CallError, Client, Content, CreateOptions, Labels, Rotation};
+use crate::client::{Client, Content, CreateOptions, Labels, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::Format;
@@ -87,20 +87,18 @@ impl Target {
     /// Returns whether importing this name requires reading its value.
     pub(super) fn needs_value(&self, class: Class, name: &str) -> bool {
         let key = (class, Folded::of(&format!("{}{name}", self.prefix)));
-        match choose_action(self.existing.contains(&key), self.is_dry_run, self.rotates) {
-            ImportAction::Create | ImportAction::Rotate => true,
-            ImportAction::ReportOnly(..) => false,
-        }
+        let action = choose_action(self.existing.contains(&key), self.is_dry_run, self.rotates);
+        matches!(action, ImportAction::Create | ImportAction::Rotate)
     }
 
     /// Imports one value and records the outcome.
     pub(super) async fn import_value(&mut self, source_value: SourceValue) {
         let SourceValue { class, source, name, labels, value, note } = source_value;
         let name = format!("{}{name}", self.prefix);
-        let (outcome, detail) = match value {
+        let Status { outcome, detail } = match value {
             Ok(value) => self.store(class, &name, &source, value, labels).await,
-            Err(ReadError::Empty(_)) => (Outcome::Skipped, "it is empty".to_owned()),
-            Err(error) => (Outcome::Failed, error.to_string()),
+            Err(ReadError::Empty(_)) => Outcome::Skipped.with("it is empty"),
+            Err(error) => Outcome::Failed.with(error.to_string()),
         };
         let details = [detail.as_str(), note].into_iter().filter(|text| !text.is_empty());
         let detail = details.collect::<Vec<_>>().join("; ");
@@ -109,18 +107,12 @@ impl Target {
 
     /// Records an entry that has no value to import.
     pub(super) fn skip(&mut self, source: String, reason: impl Into<String>) {
-        self.record(source, Outcome::Skipped, reason.into());
+        self.report.add_secret(source, String::new(), Outcome::Skipped.with(reason));
     }
 
     /// Records an entry whose value could not be read.
     pub(super) fn fail(&mut self, source: String, reason: impl Into<String>) {
-        self.record(source, Outcome::Failed, reason.into());
-    }
-
-    fn record(&mut self, source: String, outcome: Outcome, detail: String) {
-        let class = Class::Secret;
-        let name = String::new();
-        self.report.add(Line { class, source, name, outcome, detail });
+        self.report.add_secret(source, String::new(), Outcome::Failed.with(reason));
     }
 
     async fn store(
@@ -130,13 +122,13 @@ impl Target {
         source: &str,
         value: Plaintext,
         labels: Labels,
-    ) -> (Outcome, String) {
+    ) -> Status {
         let exists = match self.reserve_name(class, name, source) {
             Ok(exists) => exists,
-            Err(reason) => return (Outcome::Failed, reason),
+            Err(reason) => return Outcome::Failed.with(reason),
         };
         match choose_action(exists, self.is_dry_run, self.rotates) {
-            ImportAction::ReportOnly(outcome, detail) => (outcome, detail.to_owned()),
+            ImportAction::ReportOnly(outcome, detail) => outcome.with(detail),
             ImportAction::Create => self.create(class, name, value, labels).await,
             ImportAction::Rotate => self.rotate(class, name, value, None).await,
         }
@@ -173,14 +165,14 @@ impl Target {
         name: &str,
         value: Plaintext,
         mut labels: Labels,
-    ) -> (Outcome, String) {
+    ) -> Status {
         labels.extend(self.labels.clone());
         let options =
             CreateOptions { labels, is_object: self.has_objects, ..CreateOptions::default() };
         let values = vec![(name.to_owned(), value)];
         match self.client.create_secrets(class, values, &options).await {
-            Ok(_) => (Outcome::Created, String::new()),
-            Err(error) => error_outcome(&error),
+            Ok(_) => Outcome::Created.with(""),
+            Err(error) => Outcome::Failed.with(error.to_string()),
         }
     }
 
@@ -190,7 +182,7 @@ impl Target {
         name: &str,
         value: Plaintext,
         expected: Option<NonZeroU64>,
-    ) -> (Outcome, String) {
+    ) -> Status {
         let content = if self.has_objects { Content::Object } else { Content::Raw };
         let rotation = Rotation {
             is_active: true,
@@ -202,11 +194,11 @@ impl Target {
         let values = vec![(name.to_owned(), value)];
         match self.client.rotate_secrets(class, values, rotation).await {
             Ok(numbers) => match numbers.first() {
-                Some(number) if *number > 0 => (Outcome::Rotated, format!("version {number}")),
+                Some(number) if *number > 0 => Outcome::Rotated.with(format!("version {number}")),
                 // No new version means that the value was unchanged.
-                Some(_) | None => (Outcome::Same, String::new()),
+                Some(_) | None => Outcome::Same.with(""),
             },
-            Err(error) => error_outcome(&error),
+            Err(error) => Outcome::Failed.with(error.to_string()),
         }
     }
 
@@ -242,10 +234,6 @@ fn choose_action(exists: bool, is_dry_run: bool, rotates: bool) -> ImportAction 
             ImportAction::ReportOnly(Outcome::Exists, "not changed: pass --rotate to update it")
         }
     }
-}
-
-fn error_outcome(error: &CallError) -> (Outcome, String) {
-    (Outcome::Failed, error.to_string())
 }
 
 #[cfg(test)]

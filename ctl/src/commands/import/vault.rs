@@ -12,7 +12,6 @@ use zeroize::Zeroizing;
 use super::history::SecretImport;
 use super::kv::{self, KvError, Mount, SourceSecret};
 use super::metadata::{self, Settings};
-use super::report::Line;
 use super::server::{Address, Server};
 use super::target::{SourceValue, Target};
 use super::text_to_plaintext;
@@ -69,11 +68,10 @@ pub(super) struct Source {
 /// Imports a path recursively.
 pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Failure> {
     let server = server(args)?;
-    let path = args.mount.trim_matches('/');
-    let source = Source::open(server, path).await.map_err(|error| {
-        let address = args.address.clone();
-        let reason = error.to_string();
-        VaultError::Server { address, reason }
+    let mount = args.mount.trim_matches('/');
+    let source = Source::open(server, mount).await.map_err(|error| VaultError::Server {
+        address: args.address.clone(),
+        reason: error.to_string(),
     })?;
 
     let mut target = Target::open(host, &args.import, &[Class::Secret]).await?;
@@ -97,15 +95,13 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
                 Ok(names) => pending.extend(names.iter().rev().map(|name| format!("{path}{name}"))),
                 Err(error) => target.fail(path, error.to_string()),
             }
-            continue;
-        }
-        if let Err(error) = source.import(&mut target, &path, args.escape_names).await {
+        } else if let Err(error) = source.import(&mut target, &path, args.escape_names).await {
             target.fail(path, error.to_string());
         }
     }
 
     let requested = args.path.trim_matches('/');
-    target.finish(&format!("{path}/{requested} (the path is relative to the mount)"))
+    target.finish(&format!("{mount}/{requested} (the path is relative to the mount)"))
 }
 
 /// Returns the paths to visit first. There can be two, because in Vault the same path can name both
@@ -143,6 +139,7 @@ impl Source {
     ) -> Result<(), PathError> {
         let name = format!("{}/{path}", self.mount.path);
         let name = if escapes { escape_path(&name) } else { name };
+        // A KV version 1 engine has no history.
         let Some(endpoint) = self.mount.v2_path(&format!("metadata/{path}")) else {
             return self.import_current(target, path, name, "").await;
         };
@@ -161,11 +158,8 @@ impl Source {
 
         let name = format!("{}{name}", target.prefix);
         let history = SecretImport { source: self, path, name: &name, metadata };
-        let (outcome, detail) = Box::pin(history.import(target)).await?;
-
-        let class = Class::Secret;
-        let source = path.to_owned();
-        target.report.add(Line { class, source, name, outcome, detail });
+        let status = Box::pin(history.import(target)).await?;
+        target.report.add_secret(path.to_owned(), name, status);
         Ok(())
     }
 
@@ -217,8 +211,9 @@ async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String
     let response = server.get(&mount.list_path(folder)).await?;
     match response.status {
         StatusCode::NOT_FOUND => Ok(Vec::new()),
-        status if status.is_success() => kv::parse_list_response(response.text())
-            .ok_or(PathError::InvalidResponse(KvError::InvalidResponse)),
+        status if status.is_success() => {
+            Ok(kv::parse_list_response(response.text()).ok_or(KvError::InvalidResponse)?)
+        }
         status => Err(response_error(status, response.text())),
     }
 }
@@ -233,18 +228,16 @@ async fn read(
     match response.status {
         // A deleted secret returns 404, but the body still describes it.
         StatusCode::NOT_FOUND => Ok(mount.parse_secret(response.text())),
-        status if status.is_success() => mount
-            .parse_secret(response.text())
-            .map(Some)
-            .ok_or(PathError::InvalidResponse(KvError::InvalidResponse)),
+        status if status.is_success() => {
+            Ok(Some(mount.parse_secret(response.text()).ok_or(KvError::InvalidResponse)?))
+        }
         status => Err(response_error(status, response.text())),
     }
 }
 
 fn response_error(status: StatusCode, response: &str) -> PathError {
-    PathError::Refused(
-        kv::error_message(response).unwrap_or_else(|| format!("the server returned {status}")),
-    )
+    let message = kv::error_message(response);
+    PathError::Refused(message.unwrap_or_else(|| format!("the server returned {status}")))
 }
 
 fn server(args: &ImportVaultArgs) -> Result<Server, Failure> {
