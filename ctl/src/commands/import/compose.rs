@@ -22,7 +22,6 @@ use std::path::Path;
 
 use coffer_core::environment::{Folder, SOCKET};
 use coffer_core::name::Folded;
-use coffer_core::placeholder;
 use coffer_core::words::{quoted, truncated_list};
 use coffer_http::unix::percent_encode_for_docker;
 use serde_json::{Value, json};
@@ -85,7 +84,7 @@ pub(super) async fn import(
     project.require_files_of(&running_containers(&plan).await)?;
 
     // The volume needs the values of earlier imports too.
-    let earlier = project.references().map(placeholder::split).map(|(_tag, path)| path);
+    let earlier = project.references().map(env_file::path_of);
     let paths: BTreeSet<_> = earlier.chain(plan.moved().map(|entry| entry.path.as_str())).collect();
 
     let (batch, report) = compare(&client, args, &plan, &paths).await?;
@@ -166,7 +165,7 @@ fn choose(args: &ImportComposeArgs, project: &Project) -> Result<Choices, Failur
         if values.peek().is_none() {
             return Err(Failure::new(format!("cannot keep {name}, because no env file sets it")));
         }
-        if values.any(|content| placeholder::references(&content.text).next().is_some()) {
+        if values.any(|content| env_file::has_placeholder(&content.text)) {
             return Err(Failure::new(format_args!(
                 "cannot keep {name}, because it has already moved: run 'coffer export compose' first"
             )));

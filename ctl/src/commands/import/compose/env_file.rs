@@ -79,7 +79,7 @@ impl EnvFile {
 
     /// Returns whether a reference is in the line that its path was named after.
     pub(super) fn defines(&self, reference: &str) -> bool {
-        let (_, path) = placeholder::split(reference);
+        let path = path_of(reference);
         let mut lines = self.variables.iter().filter(|line| self.secret_path(&line.name) == path);
         lines.any(|line| line.value.as_ref().is_some_and(|value| value.text.contains(reference)))
     }
@@ -104,16 +104,24 @@ impl EnvFile {
         if Self::read(Path::new(""), &self.path)?.text == self.text {
             return Ok(());
         }
-        Err(Failure::new(format_args!(
-            "{} has changed meanwhile: run this command again",
-            self.name.display()
-        )))
+        let name = self.name.display();
+        Err(Failure::new(format_args!("{name} has changed meanwhile: run this command again")))
     }
 }
 
 /// Returns the edit that gives a variable another value.
 pub(super) fn replace_value(content: &Content, value: &str) -> Edit {
     (content.span.clone(), dotenv::quote(value))
+}
+
+pub(super) fn has_placeholder(text: &str) -> bool {
+    placeholder::references(text).next().is_some()
+}
+
+/// Returns the path within the app's folder that a placeholder's reference names.
+pub(super) fn path_of(reference: &str) -> &str {
+    let (_tag, path) = placeholder::split(reference);
+    path
 }
 
 pub(super) fn real_path(path: &Path) -> PathBuf {

@@ -13,9 +13,9 @@ use coffer_core::words::truncated_list;
 use coffer_shared::private_file::WriteError;
 use zeroize::Zeroizing;
 
-use super::env_file::{self, DOTENV, replace_value};
+use super::env_file::{self, DOTENV, has_placeholder, path_of, replace_value};
 use super::override_file::{Choices, OVERRIDE};
-use super::project::Project;
+use super::project::{Project, Texts};
 use super::{NAMES_SHOWN, volume};
 use crate::args::ExportComposeArgs;
 use crate::client::Client;
@@ -29,6 +29,7 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
     require_linux(LinuxOnly::Compose)?;
     let project = Project::open(&args.project)?;
     let override_path = project.override_path();
+    // This fails for a file that Coffer did not write, which must not be removed below.
     Choices::load(&override_path)?;
 
     let references: BTreeSet<_> = project.references().collect();
@@ -37,36 +38,16 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
             "this app's env files have no placeholders, so there is nothing to export",
         ));
     }
-    for file in project.env_files.iter().filter(|file| file.references().next().is_some()) {
-        if !args.force && may_be_tracked(&file.path) {
-            return Err(Failure::new(format_args!(
-                "Git tracks {}, so the values could be committed: run 'git rm --cached' on it first, or pass --force",
-                file.name.display()
-            )));
-        }
+    if !args.force {
+        refuse_tracked_files(&project)?;
     }
 
     let values = read_values(host, args, &project, &references).await?;
-    let mut edits = Vec::from_iter(project.compose_file_edit(false));
-    for (index, file) in project.env_files.iter().enumerate() {
-        for content in file
-            .contents()
-            .filter(|content| placeholder::references(&content.text).next().is_some())
-        {
-            if content.has_variable {
-                return Err(Failure::new(format_args!(
-                    "a line in {} has both a placeholder and a reference to a variable: make two lines of it",
-                    file.name.display()
-                )));
-            }
-            let value =
-                placeholder::fill(&content.text, |reference| Some(values.get(reference)?.as_str()));
-            edits.push((index, replace_value(content, &Zeroizing::new(value))));
-        }
-    }
+    let texts = fill_in(&project, &values)?;
 
-    // The first file names the override, which the others need for as long as they have placeholders.
-    for (file, text) in project.env_files.iter().zip(project.edited(edits)).rev() {
+    // Write the first file last. It names the override, which the others need for as long as they
+    // have placeholders.
+    for (file, text) in project.env_files.iter().zip(texts).rev() {
         file.require_unchanged()?;
         if text == file.text {
             continue;
@@ -85,6 +66,37 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
          Recreate the containers, which then no longer need Coffer:\n  {} up -d",
         project.command(false)
     ))?)
+}
+
+fn refuse_tracked_files(project: &Project) -> Result<(), Failure> {
+    let mut changed = project.env_files.iter().filter(|file| file.references().next().is_some());
+    let Some(file) = changed.find(|file| may_be_tracked(&file.path)) else { return Ok(()) };
+    Err(Failure::new(format_args!(
+        "Git tracks {}, so the values could be committed: run 'git rm --cached' on it first, or pass --force",
+        file.name.display()
+    )))
+}
+
+/// Returns the env files with values in place of their placeholders, and without the override.
+fn fill_in(
+    project: &Project,
+    values: &BTreeMap<&str, Zeroizing<String>>,
+) -> Result<Texts, Failure> {
+    let mut edits = Vec::from_iter(project.compose_file_edit(false));
+    for (index, file) in project.env_files.iter().enumerate() {
+        for content in file.contents().filter(|content| has_placeholder(&content.text)) {
+            if content.has_variable {
+                return Err(Failure::new(format_args!(
+                    "a line in {} has both a placeholder and a reference to a variable: make two lines of it",
+                    file.name.display()
+                )));
+            }
+            let value =
+                placeholder::fill(&content.text, |reference| Some(values.get(reference)?.as_str()));
+            edits.push((index, replace_value(content, &Zeroizing::new(value))));
+        }
+    }
+    Ok(project.edited(edits))
 }
 
 /// Says which values would be written, asks, and then reads the current one for each reference.
@@ -106,17 +118,15 @@ async fn read_values<'a>(
         Failure::new("the app's volume is gone, or hidden from you: name its folder with --prefix")
     })?;
 
-    let paths = references.iter().map(|reference| placeholder::split(reference).1.to_owned());
-    let list = truncated_list(&paths.collect::<Vec<_>>(), NAMES_SHOWN);
+    let paths: Vec<_> = references.iter().map(|reference| path_of(reference).to_owned()).collect();
+    let list = truncated_list(&paths, NAMES_SHOWN);
     out::line(format_args!("These values in {folder} go into the env files: {list}"))?;
     confirm::proceed(host, args.yes, "this writes the app's secrets to disk")?;
 
     // The connection may have closed during the question.
     let client = Client::connect(host).await?;
-    let names = references
-        .iter()
-        .map(|reference| format!("{folder}{}@current", placeholder::split(reference).1));
-    let secrets = client.read_all(&names.collect::<Vec<_>>()).await?;
+    let names: Vec<_> = paths.iter().map(|path| format!("{folder}{path}@current")).collect();
+    let secrets = client.read_all(&names).await?;
 
     let mut values = BTreeMap::new();
     for (reference, secret) in references.iter().zip(&secrets) {

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::name::SecretName;
 use coffer_core::placeholder::{self, Tag};
-use coffer_shared::dotenv::Content;
+use coffer_shared::dotenv::{Content, Variable};
 use serde_json::Value;
 
 use super::config;
-use super::env_file::{Edit, real_path, replace_value};
+use super::env_file::{Edit, has_placeholder, path_of, real_path, replace_value};
 use super::project::Project;
 use crate::exit::Failure;
 use crate::progress::ProgressLine;
@@ -49,6 +49,7 @@ impl Entry<'_> {
 }
 
 impl<'a> Plan<'a> {
+    /// Lists the project's values, and finds out which of them must stay in their files.
     pub(super) fn new(
         project: &'a Project,
         folder: &Folder,
@@ -59,7 +60,7 @@ impl<'a> Plan<'a> {
         if let Some((reference, reason)) = config::find_misuse(&config, &project.default_runtime) {
             return Err(Failure::new(format_args!(
                 "{} is in Coffer, but can no longer be filled in: {reason}. Change that, or run 'coffer export compose' and import again",
-                placeholder::split(&reference).1
+                path_of(&reference)
             )));
         }
 
@@ -72,6 +73,8 @@ impl<'a> Plan<'a> {
         let original = plan.config.clone();
         plan.ask_compose(&original)?;
 
+        // A value in the path of an env file escapes those trials. If there is one, keep it and ask
+        // again, since the configuration must not have its placeholder.
         let in_paths = project.references_in_paths(&project.edited(plan.edits()))?;
         for entry in plan.entries.iter_mut().filter(|entry| in_paths.contains(&entry.reference)) {
             entry.blocker = Some("it names an env file".to_owned());
@@ -104,7 +107,7 @@ impl<'a> Plan<'a> {
         edits
     }
 
-    /// Returns a reason to keep a value that needs no question to Compose.
+    /// Returns why a value must stay in its file, as far as that is known without asking Compose.
     fn find_blocker(
         &self,
         index: usize,
@@ -161,22 +164,24 @@ impl<'a> Plan<'a> {
             self.project.env_files.iter().enumerate().filter(|(other, _)| other != file);
         other_files
             .flat_map(|(_, env_file)| env_file.references())
-            .any(|used| placeholder::split(used).1 == path)
+            .any(|used| path_of(used) == path)
     }
 
-    /// Tries the values in groups, and halves each group that fails.
+    /// Finds the values that Compose cannot do without. Each run of Compose is slow, so this tries
+    /// them in groups, and halves each group that fails.
     fn ask_compose(&mut self, original: &Value) -> Result<(), Failure> {
         self.config = original.clone();
         let original = config::filled(original, &BTreeMap::new());
+
+        // Otherwise every value would be blamed for a difference that it did not cause.
         if let Err(reason) = self.try_moving(&[], &original)? {
             return Err(Failure::new(format_args!(
                 "cannot try out changes to this project, because even without any, {reason}. A newer Compose may help"
             )));
         }
 
-        let candidates: Vec<_> = (0..self.entries.len())
-            .filter(|&index| self.entries[index].blocker.is_none())
-            .collect();
+        let mut candidates = Vec::from_iter(0..self.entries.len());
+        candidates.retain(|&index| self.entries[index].blocker.is_none());
         let mut progress = ProgressLine::on_stderr();
         let mut accepted = Vec::new();
         let mut pending = vec![candidates.as_slice()];
@@ -188,13 +193,13 @@ impl<'a> Plan<'a> {
                 progress.show(&format!("Asking Compose about {remaining} more values"))?;
             }
 
-            match (self.try_moving(&[&accepted, group].concat(), &original)?, group) {
-                (Ok(config), _) => {
+            match self.try_moving(&[&accepted, group].concat(), &original)? {
+                Ok(config) => {
                     accepted.extend(group);
                     self.config = config;
                 }
-                (Err(reason), [only]) => self.entries[*only].blocker = Some(reason),
-                (Err(_), _) => {
+                Err(reason) if let [only] = group => self.entries[*only].blocker = Some(reason),
+                Err(_) => {
                     let (first, second) = group.split_at(group.len() / 2);
                     pending.extend([second, first]);
                 }
@@ -221,11 +226,10 @@ impl<'a> Plan<'a> {
 
         let values = entries().map(|entry| (entry.reference.as_str(), entry.content.text.as_str()));
         let filled = config::filled(&config, &values.collect());
-        Ok(if filled == *original {
-            Ok(config)
-        } else {
-            Err(config::describe_difference(original, &filled))
-        })
+        if filled != *original {
+            return Ok(Err(config::describe_difference(original, &filled)));
+        }
+        Ok(Ok(config))
     }
 }
 
@@ -237,7 +241,7 @@ fn renew_references<'a>(
 ) -> Result<BTreeMap<&'a str, String>, Failure> {
     let mut renewed = BTreeMap::new();
     for reference in project.references().filter(|reference| tag.path_in(reference).is_none()) {
-        let (_, path) = placeholder::split(reference);
+        let path = path_of(reference);
         if !project.env_files.iter().any(|file| file.defines(reference)) {
             return Err(Failure::new(format_args!(
                 "an env file has a placeholder for {path:?} that no import of this app wrote: put a value in its place"
@@ -253,13 +257,13 @@ fn list_entries<'a>(project: &'a Project, tag: &Tag) -> Vec<Entry<'a>> {
     for (file, env_file) in project.env_files.iter().enumerate() {
         for variable in &env_file.variables {
             let Some(content) = &variable.value else { continue };
-            if content.text.is_empty() || placeholder::references(&content.text).next().is_some() {
+            if content.text.is_empty() || has_placeholder(&content.text) {
                 continue;
             }
 
             let path = env_file.secret_path(&variable.name);
             let reference = tag.reference(&path);
-            let (line, name) = (variable.line, variable.name.as_str());
+            let Variable { line, ref name, .. } = *variable;
             entries.push(Entry { file, line, name, content, path, reference, blocker: None });
         }
     }

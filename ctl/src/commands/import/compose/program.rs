@@ -42,10 +42,11 @@ pub(super) struct Invocation {
 }
 
 impl Compose {
+    /// Finds Compose as a plugin or as a program of its own, and checks that it is recent enough.
     pub(super) fn find() -> Result<Self, Failure> {
-        if run("docker --version").is_some_and(|text| is_podman(&text))
-            || run("docker version --format {{.Server.Components}}")
-                .is_some_and(|text| is_podman(&text))
+        // Podman can stand in for Docker's client, or for its engine.
+        if is_podman("docker --version")
+            || is_podman("docker version --format {{.Server.Components}}")
         {
             return Err(Failure::new(
                 "this engine is Podman, which cannot fill in placeholders: this command needs Docker Engine",
@@ -53,22 +54,19 @@ impl Compose {
         }
 
         let minimum = VERSION_MIN.map(|number| number.to_string()).join(".");
+        let advice = format!("install version {minimum} or newer");
         for command in ["docker compose", "docker-compose"] {
             let Some(text) = run(&format!("{command} version --short")) else { continue };
 
             // A build without a version number is assumed to be recent.
             let version = parse_version(&text).unwrap_or([u32::MAX; 3]);
             if version < VERSION_MIN {
-                return Err(Failure::new(format_args!(
-                    "Docker Compose {} is too old: install version {minimum} or newer",
-                    text.trim()
-                )));
+                let found = text.trim();
+                return Err(Failure::new(format!("Docker Compose {found} is too old: {advice}")));
             }
             return Ok(Self { command, version, hidden: Vec::new() });
         }
-        Err(Failure::new(format_args!(
-            "cannot run 'docker compose': install version {minimum} or newer"
-        )))
+        Err(Failure::new(format!("cannot run 'docker compose': {advice}")))
     }
 
     pub(super) fn hide(&mut self, name: &str) {
@@ -138,8 +136,9 @@ fn run(line: &str) -> Option<String> {
     String::from_utf8(output.stdout).ok()
 }
 
-fn is_podman(text: &str) -> bool {
-    text.to_lowercase().contains("podman")
+/// Returns whether a command's output mentions Podman.
+fn is_podman(line: &str) -> bool {
+    run(line).is_some_and(|output| output.to_lowercase().contains("podman"))
 }
 
 /// Parses a version such as `v2.26.1-4`.

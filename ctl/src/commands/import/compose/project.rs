@@ -75,6 +75,7 @@ impl Project {
 
         project.read_interpolated()?;
         project.find_files()?;
+        project.hide_shell_variables();
         project.read_service_files()?;
         Ok(project)
     }
@@ -95,6 +96,7 @@ impl Project {
         Ok(())
     }
 
+    /// Finds the Compose files as Compose would: from `-f`, from `COMPOSE_FILE`, or by their names.
     fn find_files(&mut self) -> Result<(), Failure> {
         if self.files.is_empty() {
             self.files = match lookup_env(COMPOSE_FILE).or_else(|| self.setting(COMPOSE_FILE)) {
@@ -123,13 +125,16 @@ impl Project {
             self.interpolated.insert(0, index);
             self.interpolated.dedup();
         }
+        Ok(())
+    }
 
+    /// Keeps this shell's variables from overriding those of the env files.
+    fn hide_shell_variables(&mut self) {
         let variables =
             self.interpolated.iter().flat_map(|&index| &self.env_files[index].variables);
         for variable in variables.filter(|variable| variable.value.is_some()) {
             self.compose.hide(&variable.name);
         }
-        Ok(())
     }
 
     fn read_service_files(&mut self) -> Result<(), Failure> {
@@ -211,10 +216,8 @@ impl Project {
 
         // The project's directory is already in front, even if the variable's value is absolute.
         let expanded = model["x-path"].as_str().unwrap_or_default().replace("$$", "$");
-        Ok(expanded
-            .rsplit_once("//")
-            .map_or_else(|| expanded.clone(), |(_, path)| format!("/{path}"))
-            .into())
+        let absolute = expanded.rsplit_once("//").map(|(_, path)| format!("/{path}"));
+        Ok(absolute.unwrap_or(expanded).into())
     }
 
     fn add_env_file(&mut self, path: &Path) -> Result<usize, Failure> {
@@ -297,18 +300,20 @@ impl Project {
             paths.push(invocation.memory_file(text)?);
         }
 
+        // Point each service at those copies. `!override` replaces its list instead of extending it.
         let mut yaml =
             format!("{SECRET_VARIABLES}: {}\nservices: {{\n", json!(self.secret_variables));
         for (service, entries) in &self.entries {
             let mut entries = entries.clone();
             for entry in &mut entries {
                 let path = entry["path"].as_str().unwrap_or_default();
-                let index = self.index_of(Path::new(path)).filter(|_| entry["required"] == true);
-                entry["path"] = index
-                    .map_or_else(|| json!(path.replace('$', "$$")), |index| json!(paths[index]));
+                entry["path"] = match self.index_of(Path::new(path)) {
+                    Some(index) if entry["required"] == true => json!(paths[index]),
+                    _ => json!(path.replace('$', "$$")),
+                };
             }
-            writeln!(yaml, "  {}: {{env_file: !override {}}},", json!(service), json!(entries))
-                .ok();
+            let service = json!(service);
+            writeln!(yaml, "  {service}: {{env_file: !override {}}},", json!(entries)).ok();
         }
         invocation.flag_with_text("-f", &(yaml + "}\n"))?;
 
@@ -396,7 +401,10 @@ impl Project {
 
     /// Returns the index of `.env`, and the edit that makes it name the override or not.
     pub(super) fn compose_file_edit(&self, has_override: bool) -> Option<(usize, Edit)> {
-        let index = *self.interpolated.last().filter(|_| self.is_override_implied())?;
+        if !self.is_override_implied() {
+            return None;
+        }
+        let index = *self.interpolated.last()?;
         let file = &self.env_files[index];
 
         let names: Vec<_> =
@@ -410,15 +418,16 @@ impl Project {
             return has_override.then(|| (index, (end..end, Zeroizing::new(lines))));
         };
 
+        // Remove the lines that an import added, once Compose would find the same files by itself.
         let added = format!("{ADDED}{COMPOSE_FILE}=");
-        let before = file.text.get(..content.span.start)?.strip_suffix(&added);
-        match before.filter(|_| !has_override && self.files == default_files()) {
-            Some(before) => {
-                let end = file.text.len().min(content.span.end + 1);
-                Some((index, (before.len()..end, Zeroizing::default())))
-            }
-            None => Some((index, replace_value(content, &list))),
+        let is_needed = has_override || self.files != default_files();
+        if let Some(before) = file.text.get(..content.span.start)?.strip_suffix(&added)
+            && !is_needed
+        {
+            let line_end = file.text.len().min(content.span.end + 1);
+            return Some((index, (before.len()..line_end, Zeroizing::default())));
         }
+        Some((index, replace_value(content, &list)))
     }
 
     /// Applies edits, each with the index of its file.

@@ -58,6 +58,7 @@ impl AppVolume {
             Failure::new(format_args!("cannot call the volume {name}: {error}; pass --volume"))
         })?;
 
+        // A volume that no placeholder refers to may be left from an import that was interrupted.
         let mut existing = find_for(client, project).await?;
         let is_in_use = existing.is_some();
         if existing.is_none() {
@@ -90,7 +91,7 @@ impl AppVolume {
 
         // An existing volume's empty list means all nodes.
         let listed = &mut self.spec.placement.get_or_insert_default().nodes;
-        if self.existing.is_none() || !listed.is_empty() && !listed.contains(&self.node) {
+        if self.existing.is_none() || (!listed.is_empty() && !listed.contains(&self.node)) {
             listed.push(self.node.clone());
         }
         if let Some(chosen) = placement(args.placement.clone()) {
@@ -105,21 +106,14 @@ impl AppVolume {
 
     /// Says what will happen to the volume, if anything.
     pub(super) fn describe_change(&self) -> Option<String> {
-        let is_only_here = self
-            .spec
-            .placement
-            .as_ref()
-            .is_some_and(|placement| placement.nodes == [self.node.as_str()]);
+        let VolumeSpec { name, placement, .. } = &self.spec;
+        let is_only_here =
+            placement.as_ref().is_some_and(|placement| placement.nodes == [self.node.as_str()]);
+        let hosts = if is_only_here { "this host" } else { "the chosen hosts" };
         match &self.existing {
-            None if is_only_here => {
-                Some(format!("The new volume {} brings the values to this host.", self.name()))
-            }
-            None => Some(format!(
-                "The new volume {} brings the values to the chosen hosts.",
-                self.name()
-            )),
+            None => Some(format!("The new volume {name} brings the values to {hosts}.")),
             Some(volume) if volume.spec.as_ref() == Some(&self.spec) => None,
-            Some(_) => Some(format!("The hosts of the volume {} change.", self.name())),
+            Some(_) => Some(format!("The hosts of the volume {name} change.")),
         }
     }
 
@@ -155,7 +149,7 @@ impl AppVolume {
     ) -> Result<(), Failure> {
         match &self.existing {
             None => client.create_volume(self.spec.clone()).await?,
-            Some(_) if self.describe_change().is_none() => {}
+            Some(volume) if volume.spec.as_ref() == Some(&self.spec) => {}
             Some(_) => {
                 // Storing the values has changed its version.
                 let current = client.inspect_volume(self.name()).await?;
@@ -164,9 +158,9 @@ impl AppVolume {
                 client.update_volume(spec, current.version_index, false).await?;
             }
         }
-        let volume =
-            wait_for_nodes(client, VolumeWaitArgs { detach: false, quiet: true }, self.name())
-                .await?;
+
+        let wait = VolumeWaitArgs { detach: false, quiet: true };
+        let volume = wait_for_nodes(client, wait, self.name()).await?;
 
         let grants = volume.spec.iter().flat_map(|spec| &spec.grants);
         let delivered: BTreeSet<_> = grants.map(|grant| grant.target.as_str()).collect();
@@ -177,10 +171,8 @@ impl AppVolume {
             )));
         }
         if volume.nodes.iter().all(|node| node.id != self.node) {
-            out::notice(
-                "warning: ",
-                "the volume is not on this host, so the app cannot start here",
-            );
+            let text = "the volume is not on this host, so the app cannot start here";
+            out::notice("warning: ", text);
         }
         Ok(())
     }

@@ -5,11 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use coffer_core::environment::Folder;
-use coffer_core::placeholder;
 use coffer_core::words::truncated_list;
 
 use super::config::{self, FILES_GUIDE};
-use super::env_file::{EnvFile, real_path};
+use super::env_file::{EnvFile, has_placeholder, path_of, real_path};
 use super::plan::{Entry, Plan};
 use crate::plaintext;
 
@@ -24,32 +23,13 @@ const SECRET_WORDS: [&str; 9] =
     ["PASS", "PWD", "SECRET", "TOKEN", "KEY", "SALT", "CREDENTIAL", "PRIVATE", "PEPPER"];
 
 pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
-    let mut warnings = Vec::new();
-
-    let staying = plan
-        .entries
-        .iter()
-        .filter(|entry| entry.blocker.is_some() && looks_secret(entry.name, &entry.content.text));
-    let names: Vec<_> = staying.map(|entry| entry.name.to_owned()).collect();
-    if !names.is_empty() {
-        let list = truncated_list(&names, NAMES_SHOWN);
-        warnings.push(format!("these stay in their files, but look like secrets: {list}"));
-    }
-
-    let mut literal = literal_secrets(plan);
-    literal.retain(|name| !names.contains(name));
-    if !literal.is_empty() {
-        warnings.push(format!(
-            "these look like secrets, but come from a Compose file or a default, and so stay: {}. Set them in an env file, and import again",
-            truncated_list(&literal, NAMES_SHOWN)
-        ));
-    }
+    let mut warnings = staying_secrets(plan);
 
     if let Some(file) = plan.project.ignored_override() {
         warnings.push(format!("Compose ignores {file}, because COMPOSE_FILE does not list it"));
     }
     if !plan.renewed.is_empty() {
-        let paths = plan.renewed.keys().map(|old| placeholder::split(old).1.to_owned());
+        let paths = plan.renewed.keys().map(|old| path_of(old).to_owned());
         let list = truncated_list(&paths.collect::<Vec<_>>(), NAMES_SHOWN);
         warnings.push(format!(
             "these placeholders belong to no volume, and will get the values in {folder}: {list}"
@@ -79,14 +59,39 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
     warnings
 }
 
+/// Warns about the values that look like secrets, but do not move.
+fn staying_secrets(plan: &Plan<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+
+    let staying = plan.entries.iter().filter(|entry| entry.blocker.is_some());
+    let secrets = staying.filter(|entry| looks_secret(entry.name, &entry.content.text));
+    let names: Vec<_> = secrets.map(|entry| entry.name.to_owned()).collect();
+    if !names.is_empty() {
+        let list = truncated_list(&names, NAMES_SHOWN);
+        warnings.push(format!("these stay in their files, but look like secrets: {list}"));
+    }
+
+    let mut literal = literal_secrets(plan);
+    literal.retain(|name| !names.contains(name));
+    if !literal.is_empty() {
+        warnings.push(format!(
+            "these look like secrets, but come from a Compose file or a default, and so stay: {}. Set them in an env file, and import again",
+            truncated_list(&literal, NAMES_SHOWN)
+        ));
+    }
+    warnings
+}
+
 /// Returns the names of the services' variables that would still show a secret.
 fn literal_secrets(plan: &Plan<'_>) -> Vec<String> {
     let mut names = BTreeSet::new();
     for (_, service) in config::services(&plan.config) {
         for (name, value) in service["environment"].as_object().into_iter().flatten() {
             let value = value.as_str().unwrap_or_default();
-            let is_literal = !value.is_empty() && placeholder::references(value).next().is_none();
-            names.extend((is_literal && looks_secret(name, value)).then(|| name.clone()));
+            let is_literal = !value.is_empty() && !has_placeholder(value);
+            if is_literal && looks_secret(name, value) {
+                names.insert(name.clone());
+            }
         }
     }
     Vec::from_iter(names)
@@ -104,7 +109,8 @@ fn looks_secret(name: &str, value: &str) -> bool {
 
     let has_secret_name =
         SECRET_WORDS.iter().any(|word| name.contains(word)) || name.ends_with("PW");
-    has_secret_name && !is_setting || password.is_some_and(|(_, password)| !password.contains('$'))
+    (has_secret_name && !is_setting)
+        || password.is_some_and(|(_, password)| !password.contains('$'))
 }
 
 /// Groups each secret value with the others that equal or contain it.
@@ -133,6 +139,7 @@ fn equal_values(plan: &Plan<'_>, folder: &Folder) -> BTreeSet<Vec<String>> {
 /// Describes who else may read an env file.
 fn other_readers(plan: &Plan<'_>, file: &EnvFile) -> Vec<String> {
     let dir = &plan.project.dir;
+    // A mount can expose the file itself, or the symlink through which the project names it.
     let includes_file = |source: &str| {
         let source = real_path(Path::new(source));
         file.path.starts_with(&source) || dir.join(&file.name).starts_with(&source)
@@ -143,10 +150,8 @@ fn other_readers(plan: &Plan<'_>, file: &EnvFile) -> Vec<String> {
         mounting.map(|(name, _)| format!("service {name} mounts the file's directory")).collect();
     readers.dedup();
 
-    if config::secrets_and_configs(&plan.config)
-        .filter_map(|source| source["file"].as_str())
-        .any(includes_file)
-    {
+    let sources = config::secrets_and_configs(&plan.config);
+    if sources.filter_map(|source| source["file"].as_str()).any(includes_file) {
         readers.push("a container gets the file through secrets: or configs:".to_owned());
     }
     if !file.path.starts_with(dir) {
@@ -155,8 +160,8 @@ fn other_readers(plan: &Plan<'_>, file: &EnvFile) -> Vec<String> {
 
     let scripts = scripts_naming(dir, file);
     if !scripts.is_empty() {
-        readers
-            .push(format!("a script names the file ({})", truncated_list(&scripts, NAMES_SHOWN)));
+        let list = truncated_list(&scripts, NAMES_SHOWN);
+        readers.push(format!("a script names the file ({list})"));
     }
     readers
 }
@@ -174,10 +179,8 @@ fn scripts_naming(dir: &Path, file: &EnvFile) -> Vec<String> {
             || ["Makefile", "justfile"].iter().any(|name| path.ends_with(name));
 
         let text = String::from_utf8_lossy(&bytes);
-        if is_script
-            && path != file.path
-            && (text.contains(file.file_name()) || text.contains(&*real_name))
-        {
+        let names_file = text.contains(file.file_name()) || text.contains(&*real_name);
+        if is_script && names_file && path != file.path {
             scripts.push(path.strip_prefix(dir).unwrap_or(&path).display().to_string());
         }
     }
