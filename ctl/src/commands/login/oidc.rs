@@ -84,17 +84,15 @@ pub(super) async fn log_in(
     let start = retry_while_unavailable(|| client.challenge(request.clone())).await?.body;
     let provider = start.provider.ok_or(BrowserError::NoProvider)?;
 
+    // Both flows end by giving the manager a code, which is useless without the verifier.
     let redeem = async |code: &str, port: u16| {
-        let request = LoginRequest {
-            code: invitation.to_owned(),
-            oidc: Some(OidcGrant {
-                provider: provider.name.clone(),
-                code: code.to_owned(),
-                pkce_verifier: verifier.to_string(),
-                redirect_port: port.into(),
-            }),
-            ..LoginRequest::default()
-        };
+        let oidc = Some(OidcGrant {
+            provider: provider.name.clone(),
+            code: code.to_owned(),
+            pkce_verifier: verifier.to_string(),
+            redirect_port: port.into(),
+        });
+        let request = LoginRequest { code: invitation.to_owned(), oidc, ..LoginRequest::default() };
         retry_while_unavailable(|| client.log_in(None, request.clone())).await
     };
 
@@ -105,6 +103,7 @@ pub(super) async fn log_in(
         }
         Flow::Device => {
             let codes = start.device.ok_or(BrowserError::NoProvider)?;
+            // This flow has no redirect, and so no port.
             wait_for_approval(&codes, || redeem(&codes.device_code, 0)).await?
         }
     };
@@ -162,6 +161,7 @@ async fn authorize(
     let listen_error = |error: io::Error| BrowserError::Listen(os_error(&error));
     let (listeners, port) = listen(redirect, port).await.map_err(listen_error)?;
 
+    // `state` identifies our redirect, and the nonce ties the ID token to this session's key.
     let state = random::hex::<16>();
     let params = encode_form(&[
         ("client_id", &provider.client_id),
@@ -180,9 +180,10 @@ async fn authorize(
     ));
     browser::open(&url);
 
-    let query = timeout(BROWSER_TIMEOUT, wait_for_redirect(&listeners, &state)).await;
-    let query = query.map_err(|_| BrowserError::TimedOut)?.map_err(listen_error)?;
-    Ok((parse_authorization_code(&query, &provider.issuer_url, provider.sends_issuer)?, port))
+    let redirected = timeout(BROWSER_TIMEOUT, wait_for_redirect(&listeners, &state)).await;
+    let query = redirected.map_err(|_| BrowserError::TimedOut)?.map_err(listen_error)?;
+    let code = parse_authorization_code(&query, &provider.issuer_url, provider.sends_issuer)?;
+    Ok((code, port))
 }
 
 /// Listens on each address that the browser may try, and returns the port.

@@ -99,10 +99,8 @@ impl Credential {
     ) -> Result<LoginRequest, Failure> {
         let jwt = match self {
             Self::Token(token) => {
-                return Ok(LoginRequest {
-                    token: token.expose().to_owned(),
-                    ..LoginRequest::default()
-                });
+                let token = token.expose().to_owned();
+                return Ok(LoginRequest { token, ..LoginRequest::default() });
             }
             Self::Jwt(jwt) => jwt.to_string(),
             Self::GitHub { url, bearer } => {

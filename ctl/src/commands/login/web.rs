@@ -43,10 +43,8 @@ pub(super) async fn send(
     }
     let details = ["error", "error_description"].map(|name| field(url, &response, name));
     let details: Vec<_> = details.iter().flatten().map(|text| quoted(text)).collect();
-    Err(WebError::at(
-        url,
-        format!("the server returned {} {}", response.status, details.join(" ")).trim_end(),
-    ))
+    let reason = format!("the server returned {} {}", response.status, details.join(" "));
+    Err(WebError::at(url, reason.trim_end()))
 }
 
 /// Returns a string field from a JSON response.

@@ -13,53 +13,46 @@ const NANO_CPUS: u64 = 1_000_000_000;
 
 /// Renders a node with one line per known field.
 pub(super) fn text(node: &Node, now_ns: i64) -> String {
-    let if_nonzero = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
-    let cpus = if_nonzero(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
-    let memory = if_nonzero(node.memory_bytes, format!("{} MiB", node.memory_bytes >> 20));
-
-    let manager = manager_status(node);
-    let [raft, leader] = match manager.as_str() {
-        "" => ["", ""],
-        "Leader" => ["Reachable", "Yes"],
-        other => [other, "No"],
+    let confirmed = if node.unconfirmed { "No: see coffer node confirm --help" } else { "Yes" };
+    let identity = [
+        ("Hostname", node.hostname.as_str()),
+        ("Confirmed", confirmed),
+        ("Joined at", &human::pretty_time(node.created_at)),
+        ("Role", node.role().word()),
+    ];
+    let status = [
+        ("State", &*capitalized(node.state().word())),
+        ("Message", &node_message(node).unwrap_or_default()),
+        ("Availability", &capitalized(node.availability().word())),
+        ("Address", &node.addr),
+        ("Certificate", &certificate(node.certificate_expiry, now_ns)),
+    ];
+    let raft_status = manager_status(node);
+    let manager: &[_] = match raft_status.as_str() {
+        "" => &[],
+        "Leader" => &[("Raft Status", "Reachable"), ("Leader", "Yes")],
+        other => &[("Raft Status", other), ("Leader", "No")],
     };
-    let confirmed = if !node.unconfirmed { "Yes" } else { "No: see coffer node confirm --help" };
 
-    [
+    // An amount is 0 until the node has reported it.
+    let if_reported = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
+    let cpus = if_reported(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
+    let memory = if_reported(node.memory_bytes, format!("{} MiB", node.memory_bytes >> 20));
+    let platform = [("Operating System", node.os.as_str()), ("Architecture", &node.architecture)];
+    let engine = [("Engine Version", &*node.engine_version), ("Runs", supported_task_kinds(node))];
+
+    let sections = [
         format_section("", &[("ID", &node.id)]),
         labels("Labels", &node.labels),
-        format_section(
-            "",
-            &[
-                ("Hostname", &node.hostname),
-                ("Confirmed", confirmed),
-                ("Joined at", &human::pretty_time(node.created_at)),
-                ("Role", node.role().word()),
-            ],
-        ),
-        format_section(
-            "Status",
-            &[
-                ("State", &capitalized(node.state().word())),
-                ("Message", &node_message(node).unwrap_or_default()),
-                ("Availability", &capitalized(node.availability().word())),
-                ("Address", &node.addr),
-                ("Certificate", &certificate(node.certificate_expiry, now_ns)),
-            ],
-        ),
-        format_section("Manager Status", &[("Raft Status", raft), ("Leader", leader)]),
-        format_section(
-            "Platform",
-            &[("Operating System", &node.os), ("Architecture", &node.architecture)],
-        ),
+        format_section("", &identity),
+        format_section("Status", &status),
+        format_section("Manager Status", manager),
+        format_section("Platform", &platform),
         format_section("Resources", &[("CPUs", &cpus), ("Memory", &memory)]),
-        format_section(
-            "",
-            &[("Engine Version", &node.engine_version), ("Runs", supported_task_kinds(node))],
-        ),
+        format_section("", &engine),
         labels("Engine Labels", &node.engine_labels),
-    ]
-    .concat()
+    ];
+    sections.concat()
 }
 
 /// Describes the kinds of tasks that a node can run. Returns an empty string if the node has not

@@ -34,6 +34,7 @@ enum PrefixError {
 pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Variable>, Failure> {
     let mut variables = Vec::new();
     for secret in read_matching(client, names).await? {
+        // `rest` is empty if `names` is one exact name.
         let rest = secret.name.as_str().get(names.prefix().len()..).unwrap_or_default();
         if !secret.is_object {
             let text = if rest.is_empty() { secret.name.last_segment() } else { rest };
@@ -51,6 +52,7 @@ pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Vari
         }
     }
 
+    // Different names can map to one variable, and neither may silently win.
     let mut sources = BTreeMap::new();
     for Variable { name, source, .. } in &variables {
         if let Some(other) = sources.insert(name, source) {

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
 
 use coffer_core::access::Names;
 use coffer_core::environment::{FOLDERS_MAX, Folder};
@@ -35,13 +36,16 @@ fn parse(bytes: &[u8]) -> Option<Vec<Names>> {
     patterns.collect::<Option<_>>().filter(|_| (1..=FOLDERS_MAX).contains(&folders.len()))
 }
 
+fn find_file() -> Result<PathBuf, Failure> {
+    let dir = std::env::current_dir().map_err(Failure::startup)?;
+    dir.ancestors().map(|dir| dir.join(FILE)).find(|path| path.is_file()).ok_or_else(|| {
+        Failure::new(format_args!("pass --folder or --secret, or name this project's folders: echo 'folders: [dev/shop/]' >{FILE}"))
+    })
+}
+
 /// Returns the folders of the nearest project file, once the user has approved them.
 pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
-    let dir = std::env::current_dir().map_err(Failure::startup)?;
-    let path = dir.ancestors().map(|dir| dir.join(FILE)).find(|path| path.is_file()).ok_or_else(|| {
-        Failure::new(format_args!("pass --folder or --secret, or name this project's folders: echo 'folders: [dev/shop/]' >{FILE}"))
-    })?;
-
+    let path = find_file()?;
     let shown = out::printable(&path.to_string_lossy());
     // The file may be a link to a private one, so errors do not quote it.
     let bytes = plaintext::read_file(&path, FILE_BYTES_MAX).ok();
@@ -51,12 +55,12 @@ pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
 
     let names: Vec<_> = folders.iter().map(|folder| quoted(folder.prefix())).collect();
     let request = format!("{shown} asks for the secrets in {} from {host}", names.join(" and "));
-    // A context's name can be reused for another cluster.
+    // Approve the cluster's root too, because a context's name can be reused for another cluster.
     let approval = format!("{request}\n{}", host.context().map_or("", |context| &context.root));
 
     let approvals = context::create_contexts_dir()?.with_file_name("projects");
-    let record = approvals
-        .join(HEXLOWER.encode(digest(&SHA256, path.as_os_str().as_encoded_bytes()).as_ref()));
+    let path_digest = digest(&SHA256, path.as_os_str().as_encoded_bytes());
+    let record = approvals.join(HEXLOWER.encode(path_digest.as_ref()));
     if fs::read_to_string(&record).is_ok_and(|stored| stored == approval) {
         return Ok(folders);
     }

@@ -57,6 +57,7 @@ pub(super) async fn watch(
 
     let mut last = None;
     let mut progress = ProgressLine::on_stdout();
+    // Every update repeats the digest and the warnings, but each is printed only once.
     let mut printed = BTreeSet::new();
     let mut changed_at = Instant::now();
 
@@ -67,20 +68,12 @@ pub(super) async fn watch(
         if !progress.is_on_terminal() && printed.insert(digest_line(&rotation)) {
             out::line(digest_line(&rotation))?;
         }
-
-        let step = RotationStep::of(&rotation);
-        let label = match pending_nodes(&rotation).filter(|_| progress.is_on_terminal()) {
-            Some(nodes) => format!("{} ({nodes})", step.label()),
-            None => step.label(),
-        };
-        progress.show(&label)?;
-        let completed = (step.number - 1) * rotation.nodes + step.nodes_done;
-        progress.advance(completed, STEPS * rotation.nodes);
+        show_step(&mut progress, &rotation)?;
 
         warn(warnings(&rotation).into_iter().filter(|text| printed.insert(text.clone())))?;
         status = match timeout_at(changed_at + STALL_TIMEOUT, changes.changed()).await {
             Ok(changed) => changed?,
-            Err(_) => {
+            Err(_stalled) => {
                 warn(stall_advice(&rotation).filter(|text| printed.insert(text.clone())))?;
                 changes.changed().await?
             }
@@ -94,6 +87,20 @@ pub(super) async fn watch(
         out::line(counters(rotation.nodes, rotation.nodes, rotation.nodes))?;
     }
     Ok((status, last))
+}
+
+fn show_step(progress: &mut ProgressLine, rotation: &RootRotation) -> Result<(), Failure> {
+    let step = RotationStep::of(rotation);
+    let label = match pending_nodes(rotation) {
+        Some(nodes) if progress.is_on_terminal() => format!("{} ({nodes})", step.label()),
+        _ => step.label(),
+    };
+    progress.show(&label)?;
+
+    // Every node goes through every step.
+    let completed = (step.number - 1) * rotation.nodes + step.nodes_done;
+    progress.advance(completed, STEPS * rotation.nodes);
+    Ok(())
 }
 
 /// Prints the current state of a rotation.
@@ -159,8 +166,8 @@ fn counters(certified: u64, trusting: u64, nodes: u64) -> String {
 
 /// Names the first node that the rotation is waiting for, briefly enough for the progress display.
 fn pending_nodes(rotation: &RootRotation) -> Option<String> {
-    let (warning, others) = rotation.missing.split_first()?;
-    let name = if warning.hostname.is_empty() { &warning.id } else { &warning.hostname };
+    let (first, others) = rotation.missing.split_first()?;
+    let name = if first.hostname.is_empty() { &first.id } else { &first.hostname };
     let suffix = if others.is_empty() { String::new() } else { format!(" +{}", others.len()) };
     Some(format!("waiting for {name}{suffix}"))
 }

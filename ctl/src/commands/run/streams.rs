@@ -86,15 +86,17 @@ impl Connection {
         }
     }
 
+    /// Writes the task's output until it exits. Each chunk of input that it takes reopens `window`.
     async fn write_output(&mut self, window: &Semaphore) -> Result<AttachExit, RunError> {
         let cannot_write = |error| RunError::Stream("write the command's output", error);
+        // Each becomes `None` once its reader is gone.
         let mut stdout = Some(unbuffered(io::stdout()).map_err(cannot_write)?);
         let mut stderr = Some(unbuffered(io::stderr()).map_err(cannot_write)?);
 
         loop {
             let message =
                 self.output.next().await.map_err(|error| RunError::Lost(error.to_string()))?;
-            let (number, file, chunk) = match message.and_then(|message| message.kind) {
+            let (fd, file, chunk) = match message.and_then(|message| message.kind) {
                 Some(Output::Stdout(chunk)) => (1, &mut stdout, chunk),
                 Some(Output::Stderr(chunk)) => (2, &mut stderr, chunk),
                 Some(Output::Taken(_)) => {
@@ -112,7 +114,7 @@ impl Connection {
                 // The command finds its own pipe closed, as it would have without Coffer.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                     *file = None;
-                    self.input.send(Input::Closed(number)).await.ok();
+                    self.input.send(Input::Closed(fd)).await.ok();
                 }
                 result => result.map_err(cannot_write)?,
             }

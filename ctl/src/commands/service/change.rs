@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use coffer_core::labels::Labels;
-use coffer_core::name::Folded;
-use coffer_core::name::ServiceName;
+use coffer_core::name::{Folded, ServiceName};
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::service::{
@@ -15,15 +14,13 @@ use coffer_shared::variables::variable_name;
 
 use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
 use crate::client::{CallError, Client, RejectionKind};
-use crate::commands::converge;
-use crate::commands::following;
 use crate::commands::if_missing::{Existing, compare_specs, found};
 use crate::commands::service::error::ServiceError;
-use crate::environment;
+use crate::commands::{converge, following};
 use crate::exit::Failure;
 use crate::grant::{self, GrantRequest};
 use crate::host::Host;
-use crate::{out, random};
+use crate::{environment, out, random};
 
 /// Creates a service and prints its ID. Waits for the service to converge unless `--detach` was
 /// passed.
@@ -38,31 +35,21 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     };
 
     let env = args.env.resolve()?;
-    let mut words = args.words;
-    // Clap guarantees at least one word.
-    let image = if args.is_command { String::new() } else { words.remove(0) };
+    // Clap guarantees at least one word. A plain command has no image.
+    let image = if args.is_command { String::new() } else { args.words.remove(0) };
     let registry = args.container.shared.registry_secret.take();
     let certificates = args.certificates.grants();
-    let mut task = TaskSpec { command: words, env, certificates, ..TaskSpec::default() };
+    let mut task = TaskSpec { command: args.words, env, certificates, ..TaskSpec::default() };
 
-    let mut start = LaunchSettings {
-        image,
-        entrypoint: args.entrypoint.unwrap_or_default().0,
-        user: String::new(),
-        options: args.container.options()?,
-    };
-    start.drop_stream_options().into_iter().for_each(out::error_line);
-    task.set_launch_settings(start)?;
+    let Words(entrypoint) = args.entrypoint.unwrap_or_default();
+    let options = args.container.options()?;
+    set_launch(&mut task, LaunchSettings { image, entrypoint, user: String::new(), options })?;
 
+    // As in Docker, `--replicas` defaults to `--max-concurrent` if that is set, and to 1 otherwise.
+    let default_replicas = args.settings.max_concurrent.unwrap_or(1).max(1);
     let mut spec = ServiceSpec {
         labels: Labels::parse(args.labels.into_iter().collect())?,
-        // As in Docker, `--replicas` defaults to `--max-concurrent` if that is set, and to 1
-        // otherwise.
-        replicas: if mode.is_global() {
-            0
-        } else {
-            args.settings.max_concurrent.unwrap_or(1).max(1)
-        },
+        replicas: if mode.is_global() { 0 } else { default_replicas },
         mode,
         placement: Placement::parse(&args.constraints, &args.preferences)?,
         ..ServiceSpec::of(name, task)
@@ -70,6 +57,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     let has_update_policy = args.settings.secret_update.is_some();
     args.settings.apply(&mut spec)?;
 
+    // Everything so far was checked without a daemon. The grants need it, to look up their IDs.
     let client = Client::connect(host).await?;
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, registry).await?;
@@ -82,11 +70,17 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
 
     let what = format!("service {}", spec.name);
     let create = async || Ok(client.create_service(&spec).await?);
-    let id = args.if_missing.ensure(what, async || compare(&client, &spec).await, create).await?;
+    let id = args.if_missing.ensure(what, || compare(&client, &spec), create).await?;
 
     out::line(&id)?;
     warn_about_folders(&client, &spec).await?;
     wait(&client, args.wait, &id).await
+}
+
+/// Sets how a task starts, and warns about any stream options that are dropped.
+fn set_launch(task: &mut TaskSpec, mut settings: LaunchSettings) -> Result<(), Failure> {
+    settings.drop_stream_options().into_iter().for_each(out::error_line);
+    Ok(task.set_launch_settings(settings)?)
 }
 
 async fn compare(client: &Client, spec: &ServiceSpec) -> Result<Option<Existing<String>>, Failure> {
@@ -244,12 +238,11 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     edit_env(&mut task.env, &args.env_add, &args.env_rm);
     args.certificates.apply(&mut task.certificates, args.cert_exec.as_deref())?;
 
-    let mut start = task.launch_settings();
-    start.image = args.image.unwrap_or(start.image);
-    start.entrypoint = args.entrypoint.map_or(start.entrypoint, |Words(words)| words);
-    args.container.apply(&mut start.options)?;
-    start.drop_stream_options().into_iter().for_each(out::error_line);
-    task.set_launch_settings(start)?;
+    let mut launch = task.launch_settings();
+    launch.image = args.image.unwrap_or(launch.image);
+    launch.entrypoint = args.entrypoint.map_or(launch.entrypoint, |Words(words)| words);
+    args.container.apply(&mut launch.options)?;
+    set_launch(task, launch)?;
 
     if let Some(Words(arguments)) = args.args {
         task.command = arguments;
@@ -258,6 +251,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
         task.command = args.command;
     }
 
+    // A change to this counter replaces the tasks, even if the rest of the spec is the same.
     task.forced += u64::from(args.force);
     Ok(args.settings.apply(spec)?)
 }

@@ -16,6 +16,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let spec = &service.spec;
     let task = &spec.task;
     let labels = spec.labels.as_map().iter().map(|(key, value)| format!("{key}={value}"));
+    let update = service.update.as_ref().map_or_default(|update| update_text(update, now_ns));
 
     let mut fields = vec![
         ("ID", service.id.clone()),
@@ -24,10 +25,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Mode", spec.mode.word().to_owned()),
         ("Tasks", task_counts(service)),
         ("Waits", service.blocker.clone()),
-        (
-            "Last update",
-            service.update.as_ref().map_or_default(|update| update_text(update, now_ns)),
-        ),
+        ("Last update", update),
         ("Placement", placement(&spec.placement)),
         ("Command", command_line(spec)),
         ("Networks", comma_list(task.networks().iter().map(|joined| joined.network.as_str()))),
@@ -81,18 +79,13 @@ fn limits(Limits { nano_cpus, memory_bytes, pids }: Limits) -> String {
         (memory_bytes, format!("{} MiB", memory_bytes >> 20)),
         (pids, format!("{pids} processes")),
     ];
-    limits
-        .into_iter()
-        .filter(|(limit, _)| *limit > 0)
-        .map(|(_, text)| text)
-        .collect::<Vec<_>>()
-        .join(", ")
+    comma_list(limits.into_iter().filter(|(limit, _)| *limit > 0).map(|(_, text)| text))
 }
 
 fn placement(placement: &Placement) -> String {
     let constraints = placement.constraints.iter().map(ToString::to_string);
     let preferences = placement.preferences.iter().map(ToString::to_string);
-    constraints.chain(preferences).collect::<Vec<_>>().join(", ")
+    comma_list(constraints.chain(preferences))
 }
 
 /// Formats ports as `8080:80/tcp`, or `80/tcp` if the engine picks the published port.
@@ -102,7 +95,7 @@ fn ports(task: &TaskSpec) -> String {
         if port.published == 0 { target } else { format!("{}:{target}", port.published) }
     };
     let ports = task.image.iter().flat_map(|image| &image.options.ports);
-    ports.map(port).collect::<Vec<_>>().join(", ")
+    comma_list(ports.map(port))
 }
 
 /// Describes the last update. A completed rollback is not shown as a failure, since the service

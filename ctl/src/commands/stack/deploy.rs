@@ -28,6 +28,13 @@ use crate::plaintext::Plaintext;
 /// The note added to errors that occur after all changes were applied.
 const STILL_DEPLOYED: &str = "The stack remains deployed. To revert it, deploy the previous files, or use 'coffer service rollback' and 'coffer secret rollback'.";
 
+/// The names of the objects that the Compose files define.
+struct Defined {
+    services: BTreeSet<String>,
+    secrets: BTreeSet<String>,
+    configs: BTreeSet<String>,
+}
+
 /// Updates the cluster to match the Compose files.
 pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure> {
     let Stack { services, secrets, configs, .. } = read_stack(&args)?;
@@ -39,10 +46,11 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         return Err(StackError::PruneAll(args.stack).into());
     }
 
-    let kept: BTreeSet<String> =
-        services.iter().map(|service| service.spec.name.to_string()).collect();
-    let names_of = |values: &[StackValue]| values.iter().map(|value| value.name.clone()).collect();
-    let values: [BTreeSet<String>; 2] = [names_of(&secrets), names_of(&configs)];
+    let defined = Defined {
+        services: services.iter().map(|service| service.spec.name.to_string()).collect(),
+        secrets: secrets.iter().map(|secret| secret.name.clone()).collect(),
+        configs: configs.iter().map(|config| config.name.clone()).collect(),
+    };
     let secrets = read_values(Class::Secret, secrets)?;
     let configs = read_values(Class::Config, configs)?;
 
@@ -53,7 +61,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
 
     let mut planned = Vec::new();
     for service in services {
-        look_up_registry(&client, &service, &values[0]).await?;
+        look_up_registry(&client, &service, &defined.secrets).await?;
         let existing = look_up_service(&client, &args.stack, service.spec.name.as_str()).await?;
         planned.push((service, existing));
     }
@@ -67,16 +75,14 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
 
     // Prune last, because removals cannot be undone. If a service fails to converge, the deployment
     // is not rolled back, so that the result is the same with and without `--detach`.
-    let finish = async {
-        prune(&client, &args, &kept, &values).await?;
-        for id in ids.iter().filter(|_| !args.detach) {
-            converge::wait(&client, id, args.quiet).await?;
+    let still_deployed = |failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED);
+    Box::pin(prune(&client, &args, &defined)).await.map_err(still_deployed)?;
+    if !args.detach {
+        for id in &ids {
+            Box::pin(converge::wait(&client, id, args.quiet)).await.map_err(still_deployed)?;
         }
-        Ok(())
-    };
-    Box::pin(finish)
-        .await
-        .map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
+    }
+    Ok(())
 }
 
 /// Parses the Compose files, and prints their warnings.
@@ -134,21 +140,16 @@ async fn apply_changes(
     Ok(ids)
 }
 
-async fn prune(
-    client: &Client,
-    args: &DeployArgs,
-    services: &BTreeSet<String>,
-    [secrets, configs]: &[BTreeSet<String>; 2],
-) -> Result<(), Failure> {
+/// Removes what `--prune` selects. Services go first, because they may use the secrets and configs.
+async fn prune(client: &Client, args: &DeployArgs, defined: &Defined) -> Result<(), Failure> {
     if args.prune.contains(&Prune::Services) {
-        prune_services(client, &args.stack, services).await?;
+        prune_services(client, &args.stack, &defined.services).await?;
     }
-    for (class, kind, kept) in
-        [(Class::Secret, Prune::Secrets, secrets), (Class::Config, Prune::Configs, configs)]
-    {
-        if args.prune.contains(&kind) {
-            prune_values(client, class, &args.stack, kept).await?;
-        }
+    if args.prune.contains(&Prune::Secrets) {
+        prune_values(client, Class::Secret, &args.stack, &defined.secrets).await?;
+    }
+    if args.prune.contains(&Prune::Configs) {
+        prune_values(client, Class::Config, &args.stack, &defined.configs).await?;
     }
     Ok(())
 }
@@ -272,6 +273,7 @@ async fn apply_values(
             continue;
         };
 
+        // The rotations are sent together below, and only then is `added` known.
         if let Some(plaintext) = plaintext {
             let name = existing.spec().name.clone();
             let id = existing.id.clone();
@@ -310,8 +312,11 @@ async fn rotate(
             format!("Rotating {class} {name} to version {added}")
         };
         let lines: Vec<_> = rotated.iter().map(line).collect();
-        applied
-            .extend((!rotated.is_empty()).then_some(AppliedChange::RotatedValue(class, rotated)));
+
+        // Record the rotation before printing, which can fail.
+        if !rotated.is_empty() {
+            applied.push(AppliedChange::RotatedValue(class, rotated));
+        }
         lines.into_iter().try_for_each(out::progress)?;
     }
     Ok(())
@@ -342,26 +347,20 @@ async fn look_up_service(
     stack: &str,
     name: &str,
 ) -> Result<Option<Service>, Failure> {
-    match client.inspect_service(name).await {
-        Ok(existing) if existing.spec.name.as_str() != name => Ok(None),
-        Ok(existing)
-            if existing
-                .spec
-                .labels
-                .as_map()
-                .get(STACK_LABEL)
-                .is_some_and(|owner| owner == stack) =>
-        {
-            Ok(Some(existing))
+    let existing = match client.inspect_service(name).await {
+        Ok(existing) if existing.spec.name.as_str() == name => existing,
+        // The name may also have matched the start of another service's ID.
+        Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {
+            return Ok(None);
         }
-        Ok(_) => {
-            let kind = "service".to_owned();
-            let hint = "rename it in the Compose file";
-            Err(StackError::Foreign(kind, name.to_owned(), hint).into())
-        }
-        Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => Ok(None),
-        Err(error) => Err(error.into()),
+        Err(error) => return Err(error.into()),
+    };
+
+    if existing.spec.labels.as_map().get(STACK_LABEL).is_none_or(|owner| owner != stack) {
+        let hint = "rename it in the Compose file";
+        return Err(StackError::Foreign("service".to_owned(), name.to_owned(), hint).into());
     }
+    Ok(Some(existing))
 }
 
 /// Creates or updates a service and returns its ID.
@@ -417,7 +416,8 @@ async fn prune_values(
 ) -> Result<(), Failure> {
     let services = client.list_services().await?;
     for value in client.list_secrets(class, stack_filter(stack)).await? {
-        if kept.contains(&value.spec().name) {
+        let name = &value.spec().name;
+        if kept.contains(name) {
             continue;
         }
 
@@ -429,14 +429,13 @@ async fn prune_values(
         });
         if let Some(reader) = reader {
             out::error_line(format_args!(
-                "keeping {class} {}: service {} uses it, or would after a rollback",
-                value.spec().name,
+                "keeping {class} {name}: service {} uses it, or would after a rollback",
                 reader.spec.name
             ));
             continue;
         }
 
-        out::progress(format_args!("Removing {class} {}", value.spec().name))?;
+        out::progress(format_args!("Removing {class} {name}"))?;
         client.remove_secret(class, &value.id).await?;
     }
     Ok(())

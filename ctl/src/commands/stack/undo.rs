@@ -52,10 +52,8 @@ enum UndoError {
 
 /// Returns the current version number.
 pub(super) fn current_version(value: &v1::Secret) -> Option<u32> {
-    let mut versions = value.versions.iter();
-    versions
-        .find(|version| version.labels.iter().any(|label| label == "current"))
-        .map(|version| version.number)
+    let is_current = |version: &&v1::Version| version.labels.iter().any(|label| label == "current");
+    value.versions.iter().find(is_current).map(|version| version.number)
 }
 
 /// Rolls back the changes in reverse order, and adds each outcome to `failure`.
@@ -113,10 +111,8 @@ impl AppliedChange {
                 let describe = |RotatedValue { name, before, added, .. }: &RotatedValue| {
                     format!("{class} {name} from version {before} to {added}")
                 };
-                format!(
-                    "the rotation of {}",
-                    values.iter().map(describe).collect::<Vec<_>>().join(", ")
-                )
+                let rotations: Vec<_> = values.iter().map(describe).collect();
+                format!("the rotation of {}", rotations.join(", "))
             }
             Self::CreatedService { name, .. } => format!("the new service {name}"),
             Self::UpdatedService(before) => format!("the update of service {}", before.spec.name),

@@ -32,6 +32,7 @@ pub(super) async fn run(host: &Host, args: &SetupArgs) -> Result<(), Failure> {
     if args.remove { remove(host, args, socket).await } else { add(host, args, &socket).await }
 }
 
+/// Gives Podman the volume driver unless it has it, and checks that its API answers.
 async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure> {
     execute("podman", &["--version"])?;
     if !socket.exists() {
@@ -42,12 +43,7 @@ async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure
     }
 
     let settings = settings(socket);
-    let is_current = fs::read_to_string(SETTINGS).is_ok_and(|text| text == settings)
-        && execute("systemctl", &["is-enabled", "podman.socket"]).is_ok()
-        && Path::new(PODMAN_SOCKET).exists()
-        && execute("systemctl", &["is-active", "podman.socket"]).is_ok();
-
-    if !is_current {
+    if !is_set_up(&settings) {
         out::line(format_args!(
             "This adds the volume driver {DRIVER} to Podman in {SETTINGS}, and enables\npodman.socket, through which Coffer finds and restarts its containers. No container restarts."
         ))?;
@@ -62,12 +58,10 @@ async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure
         execute("systemctl", &["try-restart", "podman.service"])?;
     }
 
-    UnixClient::at(PODMAN_SOCKET.into()).call(Method::GET, "/version", None).await.map_err(
-        |error| {
-            Failure::from(error)
-                .with_note("Podman's API does not answer: see 'journalctl -u podman'.")
-        },
-    )?;
+    let api = UnixClient::at(PODMAN_SOCKET.into());
+    api.call(Method::GET, "/version", None).await.map_err(|error| {
+        Failure::from(error).with_note("Podman's API does not answer: see 'journalctl -u podman'.")
+    })?;
     out::line(format_args!(
         "Podman has the volume driver {DRIVER}. To use a volume:\n  podman volume create --driver {DRIVER} NAME\n  podman run --volume NAME:/run/secrets IMAGE"
     ))?;
@@ -79,6 +73,14 @@ async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure
         );
     }
     Ok(())
+}
+
+/// Returns whether Podman has these settings, and its API is on now and after a reboot.
+fn is_set_up(settings: &str) -> bool {
+    fs::read_to_string(SETTINGS).is_ok_and(|text| text == settings)
+        && execute("systemctl", &["is-enabled", "podman.socket"]).is_ok()
+        && Path::new(PODMAN_SOCKET).exists()
+        && execute("systemctl", &["is-active", "podman.socket"]).is_ok()
 }
 
 fn settings(socket: &Path) -> String {
@@ -96,7 +98,8 @@ volume_plugin_timeout = 30
     )
 }
 
-/// Removes the volumes from Podman first, because it could not do that without the driver.
+/// Takes the volume driver away from Podman. Its volumes go first, because Podman cannot remove
+/// them without the driver.
 async fn remove(host: &Host, args: &SetupArgs, socket: PathBuf) -> Result<(), Failure> {
     let driver = UnixClient::at(socket);
     let listing = driver.call(Method::POST, "/VolumeDriver.List", None).await.map_err(|error| {
@@ -123,9 +126,9 @@ async fn remove(host: &Host, args: &SetupArgs, socket: PathBuf) -> Result<(), Fa
             if is_installed && execute("podman", &["volume", "exists", name]).is_ok() {
                 execute("podman", &["volume", "rm", name])?;
             } else {
-                driver
-                    .call(Method::POST, "/VolumeDriver.Remove", Some(json!({ "Name": name })))
-                    .await?;
+                // Podman no longer knows this volume, so tell the driver directly.
+                let body = json!({ "Name": name });
+                driver.call(Method::POST, "/VolumeDriver.Remove", Some(body)).await?;
             }
         }
 

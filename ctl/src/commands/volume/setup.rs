@@ -31,6 +31,16 @@ pub(crate) const DRIVER_HINT: &str = "add COFFERD_VOLUMES=1 to /etc/default/coff
 const SCRIPT: &str = "coffer-runtime";
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The engine's settings as they are now.
+struct Setup {
+    /// The real path of the settings file.
+    path: PathBuf,
+    settings: Value,
+    script_path: PathBuf,
+    /// The program that the running engine uses as the runtime.
+    registered: Option<PathBuf>,
+}
+
 /// Gets a resource from the engine that Compose would use.
 pub(crate) async fn ask_engine(path: &str) -> Result<Value, LocalError> {
     let host = lookup_env("DOCKER_HOST").unwrap_or_default();
@@ -59,21 +69,30 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
         Failure::from(error).with_note("Start Docker, and run this command as root.")
     })?;
 
-    if args.setup.remove {
-        if registered.is_some() || !settings["runtimes"][RUNTIME].is_null() {
-            out::line(format_args!(
-                "This removes \"{RUNTIME}\" from \"runtimes\" in {}.\nContainers that use it keep running, but cannot start again: see 'coffer export compose'.\nThey need {} until they are removed, so that file stays.",
-                path.display(),
-                script_path.display()
-            ))?;
-            if args.setup.dry_run {
-                return Ok(());
-            }
-            change_engine(host, args, &path, settings, None).await?;
-        }
-        return Ok(out::line(format_args!("Docker does not have the runtime {RUNTIME}."))?);
-    }
+    let setup = Setup { path, settings, script_path, registered };
+    if args.setup.remove { remove(host, args, setup).await } else { add(host, args, setup).await }
+}
 
+/// Takes the runtime away from the engine, if its file or its running process has it.
+async fn remove(host: &Host, args: &SetupDockerArgs, setup: Setup) -> Result<(), Failure> {
+    let Setup { path, settings, script_path, registered } = setup;
+    if registered.is_some() || !settings["runtimes"][RUNTIME].is_null() {
+        out::line(format_args!(
+            "This removes \"{RUNTIME}\" from \"runtimes\" in {}.\nContainers that use it keep running, but cannot start again: see 'coffer export compose'.\nThey need {} until they are removed, so that file stays.",
+            path.display(),
+            script_path.display()
+        ))?;
+        if args.setup.dry_run {
+            return Ok(());
+        }
+        change_engine(host, args, &path, settings, None).await?;
+    }
+    Ok(out::line(format_args!("Docker does not have the runtime {RUNTIME}."))?)
+}
+
+/// Gives the engine the runtime, unless its file, its process and the script are all up to date.
+async fn add(host: &Host, args: &SetupDockerArgs, setup: Setup) -> Result<(), Failure> {
+    let Setup { path, settings, script_path, registered } = setup;
     let program = std::env::current_exe().map_err(Failure::startup)?;
     let run_dir = host.path().parent().unwrap_or_else(|| Path::new("/"));
     warn_if_replaceable(&program, &script_path);
@@ -90,10 +109,8 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
             json!({ "path": script_path })
         ))?;
         if !settings["runtimes"][RUNTIME]["runtimeArgs"].is_null() {
-            out::notice(
-                "warning: ",
-                "stop the containers that use the earlier entry first, or Docker may lose track of them",
-            );
+            let text = "stop the containers that use the earlier entry first, or Docker may lose track of them";
+            out::notice("warning: ", text);
         }
         if args.setup.dry_run {
             return Ok(());
@@ -103,10 +120,8 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
 
     out::line(format_args!("Docker has the runtime {RUNTIME}."))?;
     if !run_dir.join(SOCKET).exists() {
-        out::notice(
-            "warning: ",
-            &format!("cofferd does not serve volumes to Docker yet: {DRIVER_HINT}"),
-        );
+        let text = format!("cofferd does not serve volumes to Docker yet: {DRIVER_HINT}");
+        out::notice("warning: ", &text);
     }
     Ok(())
 }
@@ -147,10 +162,8 @@ async fn change_engine(
 ) -> Result<(), Failure> {
     let pid_file = &args.engine.pid_file;
     let engine = engine_process(pid_file).ok_or_else(|| {
-        Failure::new(format_args!(
-            "{} does not name a running dockerd; pass --pid-file",
-            pid_file.display()
-        ))
+        let file = pid_file.display();
+        Failure::new(format_args!("{file} does not name a running dockerd; pass --pid-file"))
     })?;
     confirm::proceed(host, args.setup.yes, "this changes Docker's settings")?;
 
@@ -171,7 +184,7 @@ async fn change_engine(
 fn is_open_to_others(path: &Path) -> bool {
     let Ok(file) = path.metadata() else { return false };
     let is_sticky = file.is_dir() && file.mode() & 0o1000 != 0;
-    file.uid() != 0 || file.mode() & 0o022 != 0 && !is_sticky
+    file.uid() != 0 || (file.mode() & 0o022 != 0 && !is_sticky)
 }
 
 fn read_settings(path: &Path) -> Result<Value, Failure> {

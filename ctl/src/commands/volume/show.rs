@@ -68,6 +68,7 @@ pub(super) fn usage(volume: &Volume) -> String {
             "To use it:\n  docker run --mount volume-driver=coffer,src={name},dst=/run/secrets IMAGE"
         );
     }
+
     let mut paragraphs = vec![format!(
         "Each of its hosts needs 'coffer volume setup-docker' once.
 If the folder is a Compose service's whole environment, replace its env_file: with:
@@ -85,20 +86,22 @@ These variables override environment: and -e, and never reach ${{NAME}} in the C
 file. For such an app, use 'coffer import compose' instead. For Podman, Swarm and systemd,
 see 'coffer volume create --help'."
     )];
-    let only_files: Vec<_> = files(volume)
-        .into_iter()
-        .filter(|file| file.variable.is_empty() && !file.has_field_variables)
-        .map(|file| file.path)
-        .collect();
-    if !only_files.is_empty() {
-        paragraphs.push(format!(
-            "These are only files, not variables: {}",
-            truncated_list(&only_files, REASONS_SHOWN)
-        ));
+
+    // The folders and objects whose writers choose the names of variables.
+    let mut sources = folders;
+    let mut only_files = Vec::new();
+    for file in files(volume) {
+        if file.has_field_variables {
+            sources.push(file.source);
+        } else if file.variable.is_empty() {
+            only_files.push(file.path);
+        }
     }
 
-    let objects = files(volume).into_iter().filter(|file| file.has_field_variables);
-    let sources: Vec<_> = folders.into_iter().chain(objects.map(|file| file.source)).collect();
+    if !only_files.is_empty() {
+        let list = truncated_list(&only_files, REASONS_SHOWN);
+        paragraphs.push(format!("These are only files, not variables: {list}"));
+    }
     if !sources.is_empty() && fixed_names.is_empty() {
         paragraphs.push(format!(
             "Anyone who can write to {} may be able to run code in the app.\nTo accept no new names: coffer volume update --fixed-names {name}",
@@ -174,6 +177,7 @@ fn placement(volume: &Volume) -> (Vec<String>, &'static str) {
 }
 
 /// A file in a volume, or a certificate's directory.
+#[derive(Default)]
 struct Entry {
     path: String,
     kind: &'static str,
@@ -181,9 +185,11 @@ struct Entry {
     /// The version of a secret or config, or the profile of a certificate.
     selector: String,
     variable: String,
+    /// Whether each field of the secret becomes a variable.
     has_field_variables: bool,
 }
 
+/// Lists a volume's secrets and configs, and then its certificates and trusted roots.
 fn files(volume: &Volume) -> Vec<Entry> {
     let spec = volume.spec.clone().unwrap_or_default();
     let field_sources = environment(volume).field_sources;
@@ -192,6 +198,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
             && grant.variable.is_empty()
             && field_sources.iter().any(|source| source.secret == grant.secret),
         path: grant.target,
+        // In a spec, class 0 is a secret.
         kind: if grant.class == 0 { "secret" } else { "config" },
         source: if grant.field.is_empty() {
             grant.name
@@ -207,8 +214,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
         kind: "certificate",
         source: grant.target,
         selector: grant.profile,
-        variable: String::new(),
-        has_field_variables: false,
+        ..Entry::default()
     });
 
     let roots = spec.has_roots.then(|| Entry {
@@ -216,8 +222,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
         kind: "roots",
         source: "workload CA".to_owned(),
         selector: "current".to_owned(),
-        variable: String::new(),
-        has_field_variables: false,
+        ..Entry::default()
     });
 
     grants.chain(certificates).chain(roots).collect()
@@ -236,21 +241,18 @@ pub(super) fn print_driver_hint(volumes: &[Volume]) {
     let nodes = nodes.filter(|node| !with_podman.contains(&node.hostname));
     let names: BTreeSet<_> = nodes.map(|node| out::printable(&node.hostname)).collect();
     if !names.is_empty() {
-        out::notice(
-            "",
-            &format!(
-                "Docker cannot mount volumes on {}. On those nodes, {DRIVER_HINT}. This is not needed for systemd units or Podman.",
-                truncated_list(&Vec::from_iter(names), NODES_NAMED_MAX)
-            ),
+        let text = format!(
+            "Docker cannot mount volumes on {}. On those nodes, {DRIVER_HINT}. This is not needed for systemd units or Podman.",
+            truncated_list(&Vec::from_iter(names), NODES_NAMED_MAX)
         );
+        out::notice("", &text);
     }
 }
 
 /// Explains the first few nodes that do not have a volume's newest files.
 pub(super) fn warn_about_nodes(volume: &Volume) {
-    for node in
-        volume.nodes.iter().filter(|node| node.state() != VolumeState::Ready).take(NODES_NAMED_MAX)
-    {
+    let behind = volume.nodes.iter().filter(|node| node.state() != VolumeState::Ready);
+    for node in behind.take(NODES_NAMED_MAX) {
         out::notice("warning: ", &format!("volume {} on {}", name_of(volume), describe_node(node)));
     }
 }
@@ -314,30 +316,39 @@ pub(super) async fn list_holders(
 
     let rows = volumes.iter().flat_map(holder_rows).collect();
     Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
-
-    let holders = volumes.iter().flat_map(|volume| &volume.holders);
-    let mut explained: Vec<_> =
-        holders.filter(|holder| format == Format::Table && !holder.reason.is_empty()).collect();
-    explained.sort_by_key(|holder| {
-        (holder.state() != HolderState::Failing, holder.state() == HolderState::Delivered)
-    });
-    let mut page = Page::for_stdout();
-    for holder in explained.iter().take(REASONS_SHOWN) {
-        page.entry(Tone::Plain, "- ", &describe_holder(holder));
+    if format == Format::Table {
+        holder_reasons(&volumes).print()?;
     }
-    page.print()?;
 
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
         out::notice("warning: ", &text);
     }
     if format == Format::Table {
+        let troubled = [VolumeState::Failed, VolumeState::Retained];
         volumes
             .iter()
-            .filter(|volume| matches!(volume.state(), VolumeState::Failed | VolumeState::Retained))
+            .filter(|volume| troubled.contains(&volume.state()))
             .for_each(warn_about_nodes);
         print_driver_hint(&volumes);
     }
     Ok(())
+}
+
+/// Explains the states of the first few holders, the most serious first.
+fn holder_reasons(volumes: &[Volume]) -> Page {
+    let holders = volumes.iter().flat_map(|volume| &volume.holders);
+    let mut explained: Vec<_> = holders.filter(|holder| !holder.reason.is_empty()).collect();
+    explained.sort_by_key(|holder| match holder.state() {
+        HolderState::Failing => 0,
+        HolderState::Delivered => 2,
+        _ => 1,
+    });
+
+    let mut page = Page::for_stdout();
+    for holder in explained.iter().take(REASONS_SHOWN) {
+        page.entry(Tone::Plain, "- ", &describe_holder(holder));
+    }
+    page
 }
 
 fn warnings(volume: &Volume) -> Vec<String> {
@@ -346,11 +357,8 @@ fn warnings(volume: &Volume) -> Vec<String> {
         .map(|reason| format!("restarts for volume {} have stopped: {reason}", name_of(volume)));
     let ahead = volume.nodes.iter().filter(|node| node.held.iter().any(|held| held.version == 0));
     let lost = ahead.take(NODES_NAMED_MAX).map(|node| {
-        format!(
-            "volume {} on {} has values that the cluster has lost: see 'coffer status'",
-            name_of(volume),
-            node.hostname
-        )
+        let copy = format!("volume {} on {}", name_of(volume), node.hostname);
+        format!("{copy} has values that the cluster has lost: see 'coffer status'")
     });
     volume.blind_spots.iter().chain(&volume.warnings).cloned().chain(failure).chain(lost).collect()
 }
@@ -369,34 +377,34 @@ fn holder_rows(volume: &Volume) -> Vec<Row> {
         natural_order::compare(&a.node_hostname, &b.node_hostname)
             .then_with(|| natural_order::compare(&a.name, &b.name))
     });
+    holders.iter().map(|holder| holder_row(volume, holder)).collect()
+}
 
-    let row = |holder: VolumeHolder| {
-        let mut versions = version_names(&holder.held);
-        if holder.certificates() != HeldCertificates::Unspecified {
-            versions.push(format!("{} certificate", holder.certificates()));
-        }
+fn holder_row(volume: &Volume, holder: &VolumeHolder) -> Row {
+    let mut versions = version_names(&holder.held);
+    if holder.certificates() != HeldCertificates::Unspecified {
+        versions.push(format!("{} certificate", holder.certificates()));
+    }
 
-        let list = versions.join(", ");
-        let summary = match holder.outdated {
-            _ if list.len() <= CELL_WIDTH_MAX => list.clone(),
-            0 => format!("{} current", versions.len()),
-            outdated => format!("{outdated} of {} outdated", versions.len()),
-        };
-        let cells = vec![
-            name_of(volume).to_owned(),
-            holder.node_hostname.clone(),
-            holder.name.clone(),
-            summary,
-            holder.state().to_string(),
-            holder.reason.clone(),
-            holder.on_rotation().to_string(),
-            holder.kind().to_string(),
-            list,
-        ];
-        Row { cells, labels: Labels::new(), mark: "" }
+    let list = versions.join(", ");
+    let summary = match holder.outdated {
+        _ if list.len() <= CELL_WIDTH_MAX => list.clone(),
+        0 => format!("{} current", versions.len()),
+        outdated => format!("{outdated} of {} outdated", versions.len()),
     };
 
-    holders.into_iter().map(row).collect()
+    let cells = vec![
+        name_of(volume).to_owned(),
+        holder.node_hostname.clone(),
+        holder.name.clone(),
+        summary,
+        holder.state().to_string(),
+        holder.reason.clone(),
+        holder.on_rotation().to_string(),
+        holder.kind().to_string(),
+        list,
+    ];
+    Row { cells, labels: Labels::new(), mark: "" }
 }
 
 pub(super) async fn inspect(
@@ -424,40 +432,6 @@ fn selector_name(entry: &Entry) -> &'static str {
 fn to_json(volume: &Volume) -> Value {
     let placement =
         volume.spec.as_ref().and_then(|spec| spec.placement.clone()).unwrap_or_default();
-    let file = |file: Entry| {
-        json!({
-            "Path": file.path,
-            "Kind": file.kind,
-            "Source": file.source,
-            "Variable": file.variable,
-            selector_name(&file): file.selector,
-        })
-    };
-
-    let node = |node: &VolumeNode| {
-        json!({
-            "ID": node.id,
-            "Hostname": node.hostname,
-            "State": node.state().word(),
-            "Error": node.error,
-            "ServesDocker": node.serves_docker,
-            "Holds": version_names(&node.held),
-        })
-    };
-
-    let holder = |holder: &VolumeHolder| {
-        json!({
-            "Node": holder.node_hostname,
-            "Kind": holder.kind().word(),
-            "Name": holder.name,
-            "OnRotation": holder.on_rotation().word(),
-            "State": holder.state().word(),
-            "Reason": holder.reason,
-            "Holds": version_names(&holder.held),
-            "Certificates": holder.certificates().word(),
-        })
-    };
-
     let Environment { folders, has_variables, allowed, fixed_names, placeholder_tag, .. } =
         environment(volume);
     json!({
@@ -473,53 +447,70 @@ fn to_json(volume: &Volume) -> Value {
         "Placeholders": !placeholder_tag.is_empty(),
         "Allowed": allowed,
         "FixedNames": fixed_names,
-        "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file).collect::<Value>()),
-        "Nodes": volume.nodes.iter().map(node).collect::<Value>(),
-        "Holders": volume.holders.iter().map(holder).collect::<Value>(),
+        "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file_json).collect::<Value>()),
+        "Nodes": volume.nodes.iter().map(node_json).collect::<Value>(),
+        "Holders": volume.holders.iter().map(holder_json).collect::<Value>(),
         "Warnings": warnings(volume),
     })
 }
 
+fn file_json(file: Entry) -> Value {
+    json!({
+        "Path": file.path,
+        "Kind": file.kind,
+        "Source": file.source,
+        "Variable": file.variable,
+        selector_name(&file): file.selector,
+    })
+}
+
+fn node_json(node: &VolumeNode) -> Value {
+    json!({
+        "ID": node.id,
+        "Hostname": node.hostname,
+        "State": node.state().word(),
+        "Error": node.error,
+        "ServesDocker": node.serves_docker,
+        "Holds": version_names(&node.held),
+    })
+}
+
+fn holder_json(holder: &VolumeHolder) -> Value {
+    json!({
+        "Node": holder.node_hostname,
+        "Kind": holder.kind().word(),
+        "Name": holder.name,
+        "OnRotation": holder.on_rotation().word(),
+        "State": holder.state().word(),
+        "Reason": holder.reason,
+        "Holds": version_names(&holder.held),
+        "Certificates": holder.certificates().word(),
+    })
+}
+
 fn pretty(volume: &Volume) -> String {
-    let fixed = if environment(volume).fixed_names.is_empty() { "" } else { ", with fixed names" };
-    let file = |file: Entry| {
-        let variable = if file.has_field_variables {
-            format!(", its fields as variables{fixed}")
-        } else if file.variable.is_empty() {
-            String::new()
-        } else {
-            format!(", variable {}", file.variable)
-        };
-        format!(
-            "{}: {} {}, {} {}{variable}",
-            file.path,
-            file.kind,
-            file.source,
-            selector_name(&file).to_lowercase(),
-            file.selector
-        )
-    };
-
-    let holder = |holder: &VolumeHolder| {
-        format!("{} {} on {}", holder.kind(), holder.name, holder.node_hostname)
-    };
-
+    let Environment { folders, allowed, fixed_names, placeholder_tag, .. } = environment(volume);
+    let (rules, _noun) = placement(volume);
     let mut lines = vec![
         format!("ID:        {}", volume.id),
         format!("Name:      {}", name_of(volume)),
         format!("State:     {}", volume.state()),
-        format!("Placement: {}", placement(volume).0.join(", ")),
+        format!("Placement: {}", rules.join(", ")),
     ];
 
-    let Environment { folders, allowed, fixed_names, placeholder_tag, .. } = environment(volume);
+    let fixed = if fixed_names.is_empty() { "" } else { ", with fixed names" };
     let files_title =
         if placeholder_tag.is_empty() { "Files:" } else { "Values for placeholders:" };
+    let holders = volume
+        .holders
+        .iter()
+        .map(|holder| format!("{} {} on {}", holder.kind(), holder.name, holder.node_hostname));
     let sections = [
-        (if fixed_names.is_empty() { "Folders:" } else { "Folders, with fixed names:" }, folders),
+        (&*format!("Folders{fixed}:"), folders),
         ("Allowed:", allowed),
-        (files_title, files(volume).into_iter().map(file).collect()),
+        (files_title, files(volume).iter().map(|file| describe_file(file, fixed)).collect()),
         ("Nodes:", volume.nodes.iter().map(describe_node).collect()),
-        ("Holders:", volume.holders.iter().map(holder).collect()),
+        ("Holders:", holders.collect()),
         ("Warnings:", warnings(volume)),
     ];
 
@@ -528,4 +519,18 @@ fn pretty(volume: &Volume) -> String {
         lines.extend(items.iter().map(|item| format!("  {item}")));
     }
     lines.iter().map(|line| out::printable(line) + "\n").collect()
+}
+
+/// Says where a file comes from. `fields_remark` follows the mention of its fields, if any.
+fn describe_file(file: &Entry, fields_remark: &str) -> String {
+    let Entry { path, kind, source, selector, variable, .. } = file;
+    let text =
+        format!("{path}: {kind} {source}, {} {selector}", selector_name(file).to_lowercase());
+    if file.has_field_variables {
+        format!("{text}, its fields as variables{fields_remark}")
+    } else if variable.is_empty() {
+        text
+    } else {
+        format!("{text}, variable {variable}")
+    }
 }
