@@ -48,15 +48,13 @@ pub(crate) fn from_message(
     grant: spec::CertificateGrant,
 ) -> Result<CertificateGrant, MessageError> {
     let addresses = grant.addresses.iter().map(|text| CertificateAddress::parse(text));
+    let usage = grant.usage.map(|number| decode_keyword("a certificate's use", number));
     Ok(CertificateGrant {
         profile: grant.profile,
         target: grant.target,
         dns: grant.dns,
         addresses: addresses.collect::<Result<_, _>>()?,
-        usage: grant
-            .usage
-            .map(|number| decode_keyword("a certificate's use", number))
-            .transpose()?,
+        usage: usage.transpose()?,
         ttl_secs: grant.ttl_secs,
         key_type: decode_keyword("a certificate's key type", grant.key_type)?,
         per: decode_keyword("a certificate's scope", grant.per)?,
@@ -103,7 +101,7 @@ fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError>
 
     let default = CertificateGrant::new(&json.text("Target")?);
     let addresses = json.texts("IP")?.into_iter().map(|text| CertificateAddress::parse(&text));
-    let mode = json.number("Mode")?.map(u32::try_from).transpose();
+    let mode = json.number("Mode")?.map_or(Ok(default.key_mode), u32::try_from);
     let profile = parse_field(json, "Profile", |text| Some(text.to_ascii_lowercase()))?;
 
     Ok(CertificateGrant {
@@ -117,9 +115,7 @@ fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError>
         per: parse_field(json, "Per", Per::parse_word)?.unwrap_or_default(),
         uid: parse_field(json, "UID", |text| text.parse().ok())?,
         gid: parse_field(json, "GID", |text| text.parse().ok())?,
-        key_mode: mode
-            .map_err(|_| invalid_request("invalid file mode"))?
-            .unwrap_or(default.key_mode),
+        key_mode: mode.map_err(|_| invalid_request("invalid file mode"))?,
         signal: parse_field(json, "Signal", |text| Signal::parse(text).ok())?,
         exec: parse_field(json, "Exec", |text| Some(text.to_owned()))?,
     })

@@ -1,6 +1,8 @@
 //! Converts container options to and from protobuf messages and Docker's JSON. A new option must be
 //! added to each conversion.
 
+use std::num::NonZeroI16;
+
 use coffer_core::labels::Labels;
 use coffer_core::service::task::ContainerStatus;
 use coffer_core::service::{
@@ -16,23 +18,16 @@ use crate::request_json::{JsonObject, RequestJsonError, invalid_request};
 
 /// Converts container options to a message. Returns `None` if no option is set.
 pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOptions> {
-    let ContainerOptions { labels, mounts, network, ports, limits, reserved, .. } = options;
-    let ContainerOptions { privileges, dns, sysctls, ulimits, is_read_only, .. } = options;
+    if *options == ContainerOptions::default() {
+        return None;
+    }
 
-    let ulimit = |ulimit: &Ulimit| {
-        let Ulimit { name, soft, hard } = ulimit.clone();
-        spec::Ulimit { name, soft, hard }
-    };
-    let attachment = |attachment: &Attachment| {
-        let Attachment { network, aliases } = attachment.clone();
-        spec::Attachment { network, aliases }
-    };
-
-    let message = spec::ContainerOptions {
-        labels: labels.as_map().clone(),
-        mounts: mounts.iter().map(mount_message).collect(),
-        network: network.number(),
-        ports: ports.iter().copied().map(port_message).collect(),
+    let ContainerOptions { limits, reserved, privileges, dns, .. } = options;
+    Some(spec::ContainerOptions {
+        labels: options.labels.as_map().clone(),
+        mounts: options.mounts.iter().map(mount_message).collect(),
+        network: options.network.number(),
+        ports: options.ports.iter().copied().map(port_message).collect(),
         limit_nano_cpus: limits.nano_cpus,
         limit_memory_bytes: limits.memory_bytes,
         limit_pids: limits.pids,
@@ -45,27 +40,35 @@ pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOp
         dns_servers: dns.servers.clone(),
         dns_search: dns.search.clone(),
         dns_options: dns.options.clone(),
-        sysctls: sysctls.clone(),
-        ulimits: ulimits.iter().map(ulimit).collect(),
-        is_read_only: *is_read_only,
+        sysctls: options.sysctls.clone(),
+        ulimits: options.ulimits.iter().map(ulimit_message).collect(),
+        is_read_only: options.is_read_only,
         init: options.init,
         has_no_health_check: options.has_no_health_check,
         oom_score_adj: options.oom_score_adj.into(),
-        networks: options.networks.iter().map(attachment).collect(),
+        networks: options.networks.iter().map(attachment_message).collect(),
         log_driver: options.log.name.clone(),
         log_options: options.log.options.clone(),
         has_tty: options.has_tty,
         is_stdin_open: options.is_stdin_open,
-    };
-    (*options != ContainerOptions::default()).then_some(message)
+    })
+}
+
+fn ulimit_message(Ulimit { name, soft, hard }: &Ulimit) -> spec::Ulimit {
+    spec::Ulimit { name: name.clone(), soft: *soft, hard: *hard }
+}
+
+fn attachment_message(Attachment { network, aliases }: &Attachment) -> spec::Attachment {
+    spec::Attachment { network: network.clone(), aliases: aliases.clone() }
 }
 
 pub(super) fn from_message(
     message: spec::ContainerOptions,
 ) -> Result<ContainerOptions, MessageError> {
-    let networks = message.networks.into_iter();
-    let networks =
-        networks.map(|attachment| Attachment::parse(attachment.network, attachment.aliases));
+    let networks = message
+        .networks
+        .into_iter()
+        .map(|joined| Attachment::parse(joined.network, joined.aliases));
     Ok(ContainerOptions {
         labels: Labels::parse(message.labels)?,
         mounts: message.mounts.into_iter().map(mount_from_message).collect::<Result<_, _>>()?,
@@ -105,8 +108,7 @@ pub(super) fn from_message(
     })
 }
 
-fn ulimit_from_message(ulimit: spec::Ulimit) -> Ulimit {
-    let spec::Ulimit { name, soft, hard } = ulimit;
+fn ulimit_from_message(spec::Ulimit { name, soft, hard }: spec::Ulimit) -> Ulimit {
     Ulimit { name, soft, hard }
 }
 
@@ -214,11 +216,12 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
         ("CapabilityAdd", json!(privileges.added)),
         ("CapabilityDrop", json!(privileges.dropped)),
         ("Ulimits", ulimits.iter().map(ulimit).collect()),
-        ("OomScoreAdj", Some(options.oom_score_adj).filter(|score| *score != 0).into()),
+        ("OomScoreAdj", json!(NonZeroI16::new(options.oom_score_adj))),
     ]
 }
 
-/// Parses the container options from Docker's JSON.
+/// Parses the container options, which Docker's JSON spreads over the container spec, the task
+/// template and the service spec.
 pub(super) fn read(
     container: JsonObject<'_>,
     task: JsonObject<'_>,
@@ -261,11 +264,7 @@ pub(super) fn read(
             groups: container.texts("Groups")?,
         },
         dns: DnsConfig {
-            hosts: container
-                .texts("Hosts")?
-                .iter()
-                .flat_map(|line| parse_hosts_line(line))
-                .collect(),
+            hosts: container.texts("Hosts")?.into_iter().flat_map(parse_hosts_line).collect(),
             servers: dns.texts("Nameservers")?,
             search: dns.texts("Search")?,
             options: dns.texts("Options")?,
@@ -273,7 +272,8 @@ pub(super) fn read(
         sysctls: container.labels("Sysctls")?,
         ulimits: read_ulimits(container)?,
         is_read_only: container.flag("ReadOnly")?,
-        init: container.has("Init").then(|| container.flag("Init")).transpose()?,
+        // An absent `Init` leaves the choice to the engine, so it differs from `false`.
+        init: if container.has("Init") { Some(container.flag("Init")?) } else { None },
         has_no_health_check: has_no_health_check(container.object("Healthcheck")?, warnings)?,
         oom_score_adj: i16::try_from(container.signed_number("OomScoreAdj")?)
             .map_err(|_| invalid_request("invalid OomScoreAdj"))?,
@@ -289,7 +289,7 @@ fn read_labels(json: JsonObject<'_>, name: &str) -> Result<Labels, RequestJsonEr
 
 /// Parses a hosts file line: an address followed by names. A line without a name is kept, so that
 /// later validation rejects it.
-fn parse_hosts_line(line: &str) -> Vec<String> {
+fn parse_hosts_line(line: String) -> Vec<String> {
     let mut words = line.split_whitespace();
     let address = words.next().unwrap_or_default();
     let first = words.next().unwrap_or_default();
@@ -302,14 +302,8 @@ fn has_no_health_check(
     check: JsonObject<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<bool, RequestJsonError> {
-    check.reject_unknown_fields(&[
-        "Test",
-        "Interval",
-        "Timeout",
-        "Retries",
-        "StartPeriod",
-        "StartInterval",
-    ])?;
+    let fields = ["Test", "Interval", "Timeout", "Retries", "StartPeriod", "StartInterval"];
+    check.reject_unknown_fields(&fields)?;
     let test = check.texts("Test")?;
     if test.is_empty() && check.reject_unknown_fields(&[]).is_err() {
         let text = "Healthcheck has no Test, so the image's check keeps its own timing; specify the test to change it";
@@ -378,21 +372,11 @@ fn read_ports(
 }
 
 fn read_port(port: JsonObject<'_>, warnings: &mut Vec<String>) -> Result<Port, RequestJsonError> {
-    port.reject_unknown_fields(&[
-        "Name",
-        "Protocol",
-        "TargetPort",
-        "PublishedPort",
-        "PublishMode",
-    ])?;
+    let fields = ["Name", "Protocol", "TargetPort", "PublishedPort", "PublishMode"];
+    port.reject_unknown_fields(&fields)?;
 
-    let number = |name: &str| {
-        let number = port.number(name)?.unwrap_or(0);
-        u16::try_from(number).map_err(|_| RequestJsonError::Bad(format!("invalid {name}")))
-    };
-    let target = number("TargetPort")?;
-    let published = number("PublishedPort")?;
-
+    let target = read_port_number(port, "TargetPort")?;
+    let published = read_port_number(port, "PublishedPort")?;
     let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
         "" | "ingress" => true,
         "host" => false,
@@ -403,6 +387,7 @@ fn read_port(port: JsonObject<'_>, warnings: &mut Vec<String>) -> Result<Port, R
         warnings.push(format!("port {published}: the Name field is ignored"));
     }
     if is_mesh {
+        // With a published port of 0, the engine chooses one.
         let port_number = if published == 0 { target } else { published };
         warnings.push(format!(
             "port {port_number}: published only on the nodes that run a task, because this cluster has no routing mesh"
@@ -418,29 +403,31 @@ fn read_port(port: JsonObject<'_>, warnings: &mut Vec<String>) -> Result<Port, R
     Ok(Port { protocol, target, published, is_mesh })
 }
 
+fn read_port_number(port: JsonObject<'_>, name: &str) -> Result<u16, RequestJsonError> {
+    let number = port.number(name)?.unwrap_or(0);
+    u16::try_from(number).map_err(|_| invalid_request(format!("invalid {name}")))
+}
+
 fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
     // `Consistency` only has an effect on other operating systems.
-    let allow_only = |extra: &[&str]| {
-        json.reject_unknown_fields(
-            &[&["Type", "Target", "ReadOnly", "Consistency"], extra].concat(),
-        )
-    };
-    let source = json.text("Source")?;
+    const COMMON: &[&str] = &["Type", "Target", "ReadOnly", "Consistency"];
+
+    let origin = json.text("Source")?;
     let source = match json.text("Type")?.as_str() {
         "bind" => {
-            allow_only(&["Source", "BindOptions"])?;
+            json.reject_unknown_fields(&[COMMON, &["Source", "BindOptions"]].concat())?;
             let options = json.object("BindOptions")?;
             options.reject_unknown_fields(&["Propagation"])?;
-            Source::Bind { path: source, propagation: options.text("Propagation")? }
+            Source::Bind { path: origin, propagation: options.text("Propagation")? }
         }
         "volume" | "" => {
-            allow_only(&["Source", "VolumeOptions"])?;
+            json.reject_unknown_fields(&[COMMON, &["Source", "VolumeOptions"]].concat())?;
             let options = json.object("VolumeOptions")?;
             options.reject_unknown_fields(&["NoCopy", "Labels", "DriverConfig"])?;
             let driver = options.object("DriverConfig")?;
             driver.reject_unknown_fields(&["Name", "Options"])?;
             Source::Volume(Volume {
-                name: source,
+                name: origin,
                 skips_copy: options.flag("NoCopy")?,
                 labels: read_labels(options, "Labels")?,
                 driver: driver.text("Name")?,
@@ -448,7 +435,7 @@ fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
             })
         }
         "tmpfs" => {
-            allow_only(&["TmpfsOptions"])?;
+            json.reject_unknown_fields(&[COMMON, &["TmpfsOptions"]].concat())?;
             let options = json.object("TmpfsOptions")?;
             options.reject_unknown_fields(&["SizeBytes", "Mode"])?;
             let mode = u32::try_from(options.number("Mode")?.unwrap_or(0));
@@ -477,38 +464,36 @@ pub fn ulimit(ulimit: &Ulimit) -> Value {
 
 /// Converts a mount to the JSON used by both service specs and the Docker Engine.
 pub fn mount(mount: &Mount) -> Value {
-    let (kind, source, options) = match &mount.source {
-        Source::Bind { path, propagation } => {
-            let options = omit_empty(vec![("Propagation", propagation.as_str().into())]);
-            ("bind", path.as_str(), ("BindOptions", null_if_empty(options)))
+    let mut fields = match &mount.source {
+        Source::Bind { path, .. } => vec![("Type", json!("bind")), ("Source", json!(path))],
+        Source::Volume(volume) => vec![("Type", json!("volume")), ("Source", json!(volume.name))],
+        Source::Tmpfs { .. } => vec![("Type", json!("tmpfs"))],
+    };
+    fields.push(("Target", mount.target.as_str().into()));
+    fields.push(("ReadOnly", null_if_false(mount.is_read_only)));
+
+    let (key, options) = match &mount.source {
+        Source::Bind { propagation, .. } => {
+            ("BindOptions", vec![("Propagation", json!(propagation))])
         }
-        Source::Volume(Volume { name, skips_copy, labels, driver, options }) => {
-            let driver = omit_empty(vec![
-                ("Name", driver.as_str().into()),
-                ("Options", null_if_empty(json!(options))),
-            ]);
-            let options = omit_empty(vec![
-                ("NoCopy", null_if_false(*skips_copy)),
-                ("Labels", null_if_empty(json!(labels.as_map()))),
-                ("DriverConfig", null_if_empty(driver)),
-            ]);
-            ("volume", name.as_str(), ("VolumeOptions", null_if_empty(options)))
-        }
+        Source::Volume(volume) => ("VolumeOptions", volume_options(volume)),
         Source::Tmpfs { bytes, mode } => {
-            let options = omit_empty(vec![
-                ("SizeBytes", null_if_zero(*bytes)),
-                ("Mode", null_if_zero((*mode).into())),
-            ]);
-            ("tmpfs", "", ("TmpfsOptions", null_if_empty(options)))
+            let mode = null_if_zero((*mode).into());
+            ("TmpfsOptions", vec![("SizeBytes", null_if_zero(*bytes)), ("Mode", mode)])
         }
     };
-    omit_empty(vec![
-        ("Type", kind.into()),
-        ("Source", source.into()),
-        ("Target", mount.target.as_str().into()),
-        ("ReadOnly", null_if_false(mount.is_read_only)),
-        options,
-    ])
+    fields.push((key, null_if_empty(omit_empty(options))));
+    omit_empty(fields)
+}
+
+fn volume_options(volume: &Volume) -> Vec<(&'static str, Value)> {
+    let options = null_if_empty(json!(volume.options));
+    let driver = omit_empty(vec![("Name", json!(volume.driver)), ("Options", options)]);
+    vec![
+        ("NoCopy", null_if_false(volume.skips_copy)),
+        ("Labels", null_if_empty(json!(volume.labels.as_map()))),
+        ("DriverConfig", null_if_empty(driver)),
+    ]
 }
 
 /// Builds the task template's `Resources` object.

@@ -19,15 +19,10 @@ use coffer_core::time::Timestamp;
 use serde_json::{Value, json};
 
 pub use crate::container::{mount, port, ulimit};
-use crate::fields::{null_if_zero, omit_empty};
+use crate::fields::{format_time, null_if_zero, omit_empty};
 use crate::request_json::{JsonObject, RequestJsonError, invalid_request};
 use crate::service::Service;
 use crate::{certificate, container};
-
-/// Formats nanoseconds since the Unix epoch as Go does.
-fn format_time(nanos: i64) -> String {
-    Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0)).short()
-}
 
 /// Converts a service to JSON. If `with_tasks` is set, includes its task counts.
 pub fn service(service: &Service, with_tasks: bool) -> Value {
@@ -38,15 +33,6 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
             "CompletedTasks": service.job.map_or(0, |job| job.completed),
         })
     });
-
-    // As in Swarm, any later change to the service clears the status of the last update, even if
-    // the change replaces no task. Otherwise, clients would see the old status and not wait for the
-    // new change.
-    let is_stale = |update: &&Update| {
-        let ended_at = update.ended_at.map(|time| saturate::<i64>(time.nanos()));
-        ended_at.is_some_and(|ended_at| ended_at < service.updated_at)
-    };
-    let update = service.update.as_ref().filter(|update| !is_stale(update));
 
     let job = service.job.map(|job| {
         json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": format_time(service.updated_at) })
@@ -60,10 +46,21 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
         ("Spec", spec(&service.spec)),
         ("PreviousSpec", service.previous.as_deref().map_or(Value::Null, spec)),
         ("Endpoint", endpoint(&service.spec)),
-        ("UpdateStatus", update.map_or(Value::Null, status)),
+        ("UpdateStatus", current_update(service).map_or(Value::Null, status)),
         ("ServiceStatus", tasks.into()),
         ("JobStatus", job.into()),
     ])
+}
+
+/// Returns the last update, unless the service has changed since it ended.
+///
+/// Swarm clears the status even if the later change replaces no task. Otherwise, clients would see
+/// the old status and not wait for the new change.
+fn current_update(service: &Service) -> Option<&Update> {
+    let update = service.update.as_ref()?;
+    let is_stale =
+        update.ended_at.is_some_and(|end| saturate::<i64>(end.nanos()) < service.updated_at);
+    if is_stale { None } else { Some(update) }
 }
 
 /// Returns Swarm's name for the state of an update.
@@ -128,9 +125,12 @@ pub fn task(spec: &ServiceSpec) -> Value {
         None => Value::Null,
     };
 
-    let files = |class| -> Value { task.files_of(class).map(grant).collect() };
-    let word_if = |is_set: bool, word: &'static str| Value::from(is_set.then_some(word));
+    // `omit_empty` drops the empty strings.
+    let workdir = if task.workdir.is_root() { "" } else { task.workdir.as_str() };
     let update = task.follow.update();
+    let update = if update == SecretUpdate::Live { "" } else { update.word() };
+    let isolation =
+        if task.delivery == Delivery::Shared { DOCKER_ISOLATION } else { task.delivery.word() };
 
     let fields = vec![
         // A host command has no image.
@@ -139,22 +139,15 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ("Args", json!(task.command)),
         ("Hostname", task.hostname.as_ref().map(Hostname::as_str).into()),
         ("Env", json!(task.env)),
-        ("Dir", (!task.workdir.is_root()).then(|| task.workdir.as_str()).into()),
+        ("Dir", workdir.into()),
         ("User", user.into()),
         ("StopSignal", task.stop.signal.to_string().into()),
         ("StopGracePeriod", task.stop.grace_ns.into()),
         ("Healthcheck", health),
-        ("Secrets", files(Class::Secret)),
-        ("Configs", files(Class::Config)),
-        (
-            "Isolation",
-            match task.delivery {
-                Delivery::Shared => DOCKER_ISOLATION,
-                other => other.word(),
-            }
-            .into(),
-        ),
-        ("SecretUpdate", word_if(update != SecretUpdate::Live, update.word())),
+        ("Secrets", task.files_of(Class::Secret).map(grant).collect()),
+        ("Configs", task.files_of(Class::Config).map(grant).collect()),
+        ("Isolation", isolation.into()),
+        ("SecretUpdate", update.into()),
         ("SecretSignal", task.follow.signal().map(|signal| signal.to_string()).into()),
         ("Certificates", task.certificates.iter().map(certificate::to_json).collect()),
         ("RegistrySecret", task.registry().map(|grant| grant.name.as_str()).into()),
@@ -192,6 +185,8 @@ fn placement(placement: &Placement) -> Value {
 }
 
 const DOCKER_ISOLATION: &str = "default";
+/// The mode of a secret's or config's file, if the client gives none.
+const DOCKER_FILE_MODE: u64 = 0o444;
 const RUNTIME: &str = "container";
 const SPREAD: &str = "spread=";
 /// The shell that runs `CMD-SHELL` checks.
@@ -286,48 +281,10 @@ pub fn read(
     ])?;
 
     let template = json.object("TaskTemplate")?;
-    template.reject_unknown_fields(&[
-        "ContainerSpec",
-        "RestartPolicy",
-        "Placement",
-        "ForceUpdate",
-        "Networks",
-        "Runtime",
-        "Resources",
-        "LogDriver",
-    ])?;
-    if !["", RUNTIME].contains(&template.text("Runtime")?.as_str()) {
-        let feature = "a service runtime other than container";
-        return Err(RequestJsonError::Unsupported(feature.to_owned()));
-    }
-
     let mut warnings = Vec::new();
-    let container_spec = template.object("ContainerSpec")?;
-    let mut task = read_task(container_spec, before.map(|spec| spec.task.as_ref()))?;
-    let options = container::read(container_spec, template, json, &mut warnings)?;
+    let task = read_template(template, json, before, &mut warnings)?;
 
-    let mut start = LaunchSettings {
-        image: container_spec.text("Image")?,
-        user: container_spec.text("User")?,
-        options,
-        ..LaunchSettings::default()
-    };
-    warnings.extend(start.drop_stream_options().map(str::to_owned));
-
-    let entrypoint = container_spec.texts("Command")?;
-    let arguments = container_spec.texts("Args")?;
-    let entrypoint = if start.image.is_empty() {
-        // A host command has no separate entry point.
-        task.command = entrypoint.into_iter().chain(arguments).collect();
-        Vec::new()
-    } else {
-        task.command = arguments;
-        entrypoint
-    };
-    task.set_launch_settings(LaunchSettings { entrypoint, ..start }).map_err(invalid_request)?;
-    task.forced = template.number("ForceUpdate")?.unwrap_or(0);
-
-    let (mode, replicas, max_concurrent) = read_mode(json.object("Mode")?)?;
+    let Scale { mode, replicas, max_concurrent } = read_mode(json.object("Mode")?)?;
     let spec = ServiceSpec {
         name: ServiceName::parse(&json.text("Name")?).map_err(invalid_request)?,
         labels: Labels::parse(json.labels("Labels")?).map_err(invalid_request)?,
@@ -343,8 +300,60 @@ pub fn read(
     Ok(ParsedSpec { spec, warnings })
 }
 
-/// Parses the mode, the number of replicas, and how many may run concurrently.
-fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError> {
+/// Parses the `TaskTemplate` of `service`, except for its placement and its restart policy.
+fn read_template(
+    template: JsonObject<'_>,
+    service: JsonObject<'_>,
+    before: Option<&ServiceSpec>,
+    warnings: &mut Vec<String>,
+) -> Result<TaskSpec, RequestJsonError> {
+    template.reject_unknown_fields(&[
+        "ContainerSpec",
+        "RestartPolicy",
+        "Placement",
+        "ForceUpdate",
+        "Networks",
+        "Runtime",
+        "Resources",
+        "LogDriver",
+    ])?;
+    if !["", RUNTIME].contains(&template.text("Runtime")?.as_str()) {
+        let feature = "a service runtime other than container";
+        return Err(RequestJsonError::Unsupported(feature.to_owned()));
+    }
+
+    let container_spec = template.object("ContainerSpec")?;
+    let mut task = read_task(container_spec, before.map(|spec| spec.task.as_ref()))?;
+    let options = container::read(container_spec, template, service, warnings)?;
+
+    let mut launch = LaunchSettings {
+        image: container_spec.text("Image")?,
+        user: container_spec.text("User")?,
+        options,
+        ..LaunchSettings::default()
+    };
+    warnings.extend(launch.drop_stream_options().map(str::to_owned));
+
+    launch.entrypoint = container_spec.texts("Command")?;
+    // A host command has no image, and no separate entry point.
+    if launch.image.is_empty() {
+        task.command = std::mem::take(&mut launch.entrypoint);
+    }
+    task.command.extend(container_spec.texts("Args")?);
+
+    task.set_launch_settings(launch).map_err(invalid_request)?;
+    task.forced = template.number("ForceUpdate")?.unwrap_or(0);
+    Ok(task)
+}
+
+/// A service's mode and its numbers. A number that the mode does not use is 0.
+struct Scale {
+    mode: Mode,
+    replicas: u64,
+    max_concurrent: u64,
+}
+
+fn read_mode(json: JsonObject<'_>) -> Result<Scale, RequestJsonError> {
     const MODES: [&str; 4] = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
     json.reject_unknown_fields(&MODES)?;
     if MODES.into_iter().filter(|mode| json.has(mode)).count() > 1 {
@@ -353,11 +362,12 @@ fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError>
     }
 
     if json.has("Global") || json.has("GlobalJob") {
-        return Ok((Mode::from_flags(true, json.has("GlobalJob")), 0, 0));
+        let mode = if json.has("Global") { Mode::Global } else { Mode::GlobalJob };
+        return Ok(Scale { mode, replicas: 0, max_concurrent: 0 });
     }
     if !json.has("ReplicatedJob") {
-        let replicas = json.object("Replicated")?.number("Replicas")?;
-        return Ok((Mode::Replicated, replicas.unwrap_or(1), 0));
+        let replicas = json.object("Replicated")?.number("Replicas")?.unwrap_or(1);
+        return Ok(Scale { mode: Mode::Replicated, replicas, max_concurrent: 0 });
     }
 
     let job = json.object("ReplicatedJob")?;
@@ -367,7 +377,7 @@ fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError>
     if max_concurrent == 0 && total > 0 {
         return Err(invalid_request("a job with MaxConcurrent 0 would never run"));
     }
-    Ok((Mode::ReplicatedJob, total, max_concurrent))
+    Ok(Scale { mode: Mode::ReplicatedJob, replicas: total, max_concurrent })
 }
 
 /// The `ContainerSpec` fields that this module reads.
@@ -409,8 +419,8 @@ fn read_task(
     json.reject_unknown_fields(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
 
     let empty = TaskSpec::default();
-    let default = Stop::default();
     let before = before.unwrap_or(&empty);
+    let default = Stop::default();
     let mut task = TaskSpec {
         env: json.texts("Env")?,
         workdir: parse_field(json, "Dir", Workdir::parse)?.unwrap_or_default(),
@@ -439,6 +449,7 @@ fn read_task(
         task.set_files(class, grants.collect::<Result<_, _>>()?);
     }
 
+    // `RegistrySecret` is only shown. A client cannot change it here.
     task.set_registry(before.registry().cloned());
     Ok(task)
 }
@@ -456,27 +467,24 @@ fn read_follow(json: JsonObject<'_>, before: Follow) -> Result<Follow, RequestJs
 /// Parses a health check whose test is `["CMD", program, argument, ...]`, `["CMD-SHELL", line]` or
 /// `["NONE"]`.
 fn read_health(json: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError> {
-    let mut test = json.texts("Test")?;
-    match test.first().map(String::as_str) {
+    let test = json.texts("Test")?;
+    let mut command = match test.first().map(String::as_str) {
         None | Some("NONE") => return Ok(None),
-        Some("CMD") => drop(test.remove(0)),
-        Some("CMD-SHELL") => drop(test.splice(..1, SHELL.map(str::to_owned))),
+        Some("CMD") => Vec::new(),
+        Some("CMD-SHELL") => SHELL.map(str::to_owned).to_vec(),
         Some(_) => {
             return Err(invalid_request("a health check's test must begin with CMD or CMD-SHELL"));
         }
-    }
-    let number_or = |name: &str, default: u64| {
-        Ok::<_, RequestJsonError>(
-            json.number(name)?.filter(|number| *number != 0).unwrap_or(default),
-        )
     };
-    let default = Health::new(test);
+    command.extend(test.into_iter().skip(1));
+
+    let default = Health::new(command);
     Ok(Some(Health {
-        interval_ns: number_or("Interval", default.interval_ns)?,
-        timeout_ns: number_or("Timeout", default.timeout_ns)?,
-        retries: saturate(number_or("Retries", default.retries.into())?),
-        start_period_ns: number_or("StartPeriod", default.start_period_ns)?,
-        start_interval_ns: number_or("StartInterval", default.start_interval_ns)?,
+        interval_ns: json.nonzero_or("Interval", default.interval_ns)?,
+        timeout_ns: json.nonzero_or("Timeout", default.timeout_ns)?,
+        retries: saturate(json.nonzero_or("Retries", default.retries.into())?),
+        start_period_ns: json.nonzero_or("StartPeriod", default.start_period_ns)?,
+        start_interval_ns: json.nonzero_or("StartInterval", default.start_interval_ns)?,
         ..default
     }))
 }
@@ -489,34 +497,31 @@ fn read_grant(
     before: &[&Grant],
 ) -> Result<Grant, RequestJsonError> {
     let prefix = if class.is_secret() { "Secret" } else { "Config" };
-    let [id, name, version, env, field] =
+    let [id_key, name_key, version_key, env_key, field_key] =
         ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{prefix}{part}"));
-    json.reject_unknown_fields(&["File", &id, &name, &version, &env, &field])?;
+    json.reject_unknown_fields(&["File", &id_key, &name_key, &version_key, &env_key, &field_key])?;
 
     let file = json.object("File")?;
-    let version = json.text(&version)?;
-    let mode = u32::try_from(file.number("Mode")?.unwrap_or(0o444));
-    let target = file.text("Name")?;
-    let uid = file.text("UID")?;
-    let gid = file.text("GID")?;
-    let file = RawFileOptions {
-        target: &target,
-        uid: &uid,
-        gid: &gid,
+    let version = json.text(&version_key)?;
+    let mode = u32::try_from(file.number("Mode")?.unwrap_or(DOCKER_FILE_MODE));
+    let options = RawFileOptions {
+        target: &file.text("Name")?,
+        uid: &file.text("UID")?,
+        gid: &file.text("GID")?,
         mode: mode.map_err(|_| invalid_request("invalid file mode"))?,
         version: &version,
     };
-    let grant = Grant::parse(class, (&json.text(&id)?, &json.text(&name)?), file)
+    let grant = Grant::parse(class, (&json.text(&id_key)?, &json.text(&name_key)?), options)
         .map_err(invalid_request)?;
 
     // A client that changes only a file's owner or mode must not widen it to the whole object.
     let same_file = before
         .iter()
         .find(|existing| existing.object == grant.object && existing.target == grant.target);
-    let field = parse_field(json, &field, FieldName::parse)?.or_else(|| same_file?.field.clone());
+    let field = parse_field(json, &field_key, FieldName::parse)?;
     let grant = Grant {
-        variable: parse_field(json, &env, VariableName::parse)?,
-        field,
+        variable: parse_field(json, &env_key, VariableName::parse)?,
+        field: field.or_else(|| same_file?.field.clone()),
         purpose: same_file.map_or(grant.purpose, |file| file.purpose),
         is_delivery_only: same_file.is_some_and(|file| file.is_delivery_only),
         ..grant
@@ -593,21 +598,27 @@ fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, R
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid order: {word}")))?,
     };
 
-    let ratio = json.fraction("MaxFailureRatio")?;
-    let permille =
-        (0..=PERMILLE).find(|share| f64::from(*share) / f64::from(PERMILLE) + 0.000_5 > ratio);
-    let permille = permille.filter(|_| ratio >= 0.0);
+    let permille = to_permille(json.fraction("MaxFailureRatio")?);
 
     Ok(UpdateRules {
         parallelism: json.number("Parallelism")?.unwrap_or(default.parallelism),
         delay_ns: json.number("Delay")?.unwrap_or(0),
-        monitor_ns: json.number("Monitor")?.filter(|ns| *ns != 0).unwrap_or(default.monitor_ns),
+        monitor_ns: json.nonzero_or("Monitor", default.monitor_ns)?,
         failures_permille: permille.ok_or_else(|| {
             invalid_request("update-maxfailureratio cannot be less than 0 or bigger than 1")
         })?,
         on_failure,
         order,
     })
+}
+
+/// Rounds a ratio to the nearest thousandth, or returns `None` if it is not between 0 and 1.
+fn to_permille(ratio: f64) -> Option<u32> {
+    if ratio < 0.0 {
+        return None;
+    }
+    // A search needs no lossy cast from a float.
+    (0..=PERMILLE).find(|share| f64::from(*share) / f64::from(PERMILLE) + 0.000_5 > ratio)
 }
 
 #[cfg(test)]

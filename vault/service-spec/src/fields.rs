@@ -1,5 +1,6 @@
 //! Helpers for building JSON objects.
 
+use coffer_core::time::Timestamp;
 use serde_json::Value;
 
 /// Builds an object, omitting empty fields as Go's `omitempty` does.
@@ -12,6 +13,11 @@ pub fn omit_empty(fields: Vec<(&str, Value)>) -> Value {
     };
     let fields = fields.into_iter().filter(|(_, value)| is_present(value));
     Value::Object(fields.map(|(name, value)| (name.to_owned(), value)).collect())
+}
+
+/// Formats nanoseconds since the Unix epoch as Go does.
+pub(crate) fn format_time(nanos: i64) -> String {
+    Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0)).short()
 }
 
 pub(crate) fn null_if_zero(number: u64) -> Value {

@@ -1,5 +1,6 @@
 //! Converts specifications to messages and back. Defaults are omitted.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coffer_core::environment::{Environment, Folder};
@@ -7,8 +8,7 @@ use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
 use coffer_core::placeholder::Tag;
-use coffer_core::secret::fields::FieldDigest;
-use coffer_core::secret::fields::FieldName;
+use coffer_core::secret::fields::{FieldDigest, FieldName};
 use coffer_core::secret::{Class, VersionRef};
 use coffer_core::service::volume::VolumeSpec;
 use coffer_core::service::{
@@ -19,22 +19,23 @@ use coffer_core::service::{
 use coffer_core::time::Timestamp;
 use coffer_proto::{bound, spec, v1};
 use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::container::{decode_container, encode_container, port_from_message, port_message};
 pub use crate::message_error::MessageError;
 use crate::message_error::decode_keyword;
 use crate::{certificate, container};
 
+// Each variant is encoded as its index in its list.
+const CLASSES: [Class; 2] = [Class::Secret, Class::Config];
 const CAUSES: [Cause; 3] = [Cause::Spec, Cause::Rollback, Cause::Values];
 const PROGRESS: [Progress; 3] = [Progress::Running, Progress::Paused, Progress::Done];
 
-fn variant_to_number<T: PartialEq>(variants: &[T], value: &T) -> u32 {
+pub(crate) fn variant_to_number<T: PartialEq>(variants: &[T], value: &T) -> u32 {
     let index = variants.iter().position(|variant| variant == value);
     index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX)
 }
 
-fn variant_from_number<T: Copy>(
+pub(crate) fn variant_from_number<T: Copy>(
     variants: &[T],
     field: &'static str,
     number: u32,
@@ -48,16 +49,30 @@ fn non_default<T: Copy + Default + PartialEq>(value: &T) -> Option<T> {
     Some(*value).filter(|value| *value != T::default())
 }
 
+/// Parses a string, unless it is empty, which is how a message leaves one out.
+fn parse_optional<T, E>(
+    text: &str,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<Option<T>, E> {
+    if text.is_empty() { Ok(None) } else { parse(text).map(Some) }
+}
+
+fn parse_each<T, E, C: FromIterator<T>>(
+    texts: &[String],
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<C, E> {
+    texts.iter().map(|text| parse(text)).collect()
+}
+
 pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
-    let ServiceSpec { name, labels, task, replicas, mode, placement, .. } = spec;
-    let ServiceSpec { restart, update, rollback, .. } = spec;
+    let placement = &spec.placement;
     let platforms = placement.platforms.iter().cloned();
     spec::ServiceSpec {
-        name: name.to_string(),
-        labels: labels.as_map().clone(),
-        replicas: *replicas,
-        is_global: mode.is_global(),
-        is_job: mode.is_job(),
+        name: spec.name.to_string(),
+        labels: spec.labels.as_map().clone(),
+        replicas: spec.replicas,
+        is_global: spec.mode.is_global(),
+        is_job: spec.mode.is_job(),
         is_volume: spec.is_volume(),
         node_ids: placement.nodes.iter().map(ToString::to_string).collect(),
         max_concurrent: spec.max_concurrent,
@@ -67,10 +82,10 @@ pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
         platforms: platforms
             .map(|Platform { os, architecture }| spec::Platform { os, architecture })
             .collect(),
-        restart: non_default(restart).map(encode_restart),
-        update: non_default(update).map(encode_rules),
-        rollback: non_default(rollback).map(encode_rules),
-        ..encode_task(task)
+        restart: non_default(&spec.restart).map(encode_restart),
+        update: non_default(&spec.update).map(encode_rules),
+        rollback: non_default(&spec.rollback).map(encode_rules),
+        ..encode_task(&spec.task)
     }
 }
 
@@ -91,7 +106,7 @@ pub fn decode_spec(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError>
         max_concurrent: spec.max_concurrent,
         placement: Placement {
             max_per_node: spec.max_per_node,
-            nodes: spec.node_ids.iter().map(|id| NodeId::parse(id)).collect::<Result<_, _>>()?,
+            nodes: parse_each(&spec.node_ids, NodeId::parse)?,
             ..Placement::parse(&spec.constraints, &spec.preferences)?
                 .with_platforms(platforms.collect())?
         },
@@ -113,17 +128,16 @@ pub fn decode_task_bytes(bytes: &[u8]) -> Result<TaskSpec, MessageError> {
 
 /// Builds a service spec message with only the task fields set.
 pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
-    let TaskSpec { command, env, workdir, user, hostname, grants, stop, follow, .. } = task;
-    let TaskSpec { image, health, delivery, forced, limits, .. } = task;
+    let TaskSpec { workdir, user, hostname, stop, follow, health, limits, image, .. } = task;
     let workdir = if workdir.is_root() { "" } else { workdir.as_str() };
     spec::ServiceSpec {
-        command: command.clone(),
-        env: env.clone(),
-        grants: grants.iter().map(encode_grant).collect(),
+        command: task.command.clone(),
+        env: task.env.clone(),
+        grants: task.grants.iter().map(encode_grant).collect(),
         certificates: task.certificates.iter().map(certificate::to_message).collect(),
         workdir: workdir.to_owned(),
         user: user.map(|RunAs { uid, gid }| spec::RunAs { uid, gid }),
-        hostname: hostname.as_ref().map_or_else(String::new, |name| name.as_str().to_owned()),
+        hostname: hostname.as_ref().map_or_default(|name| name.as_str().to_owned()),
         stop: non_default(stop).map(|Stop { signal, grace_ns }| spec::Stop {
             signal: signal.number().into(),
             grace: grace_ns,
@@ -133,8 +147,8 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
             signal: follow.signal().map_or(0, |signal| signal.number().into()),
         }),
         health: health.as_ref().map(encode_health),
-        delivery: delivery.number(),
-        forced: *forced,
+        delivery: task.delivery.number(),
+        forced: task.forced,
         has_roots: task.has_roots,
         client_digest: task.client_digest.map_or_default(Vec::from),
         environment: encode_environment(&task.environment),
@@ -149,20 +163,20 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
 }
 
 pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
-    let workdir = Some(spec.workdir).filter(|path| !path.is_empty());
-    let hostname = Some(spec.hostname).filter(|name| !name.is_empty());
     let grants = spec.grants.into_iter().map(decode_grant);
     let certificates = spec.certificates.into_iter().map(certificate::from_message);
     let spec::Limits { nano_cpus, memory_bytes, pids } = spec.limits.unwrap_or_default();
-    let digest = Some(spec.client_digest).filter(|digest| !digest.is_empty());
-    let digest = digest.map(<[u8; 32]>::try_from).transpose();
+    let digest = match spec.client_digest.as_slice() {
+        [] => Ok(None),
+        bytes => bytes.try_into().map(Some),
+    };
 
     Ok(TaskSpec {
         command: spec.command,
         env: spec.env,
-        workdir: workdir.map(|path| Workdir::parse(&path)).transpose()?.unwrap_or_default(),
+        workdir: parse_optional(&spec.workdir, Workdir::parse)?.unwrap_or_default(),
         user: spec.user.map(|user| RunAs::from_numbers(user.uid, user.gid)).transpose()?,
-        hostname: hostname.map(|name| Hostname::parse(&name)).transpose()?,
+        hostname: parse_optional(&spec.hostname, Hostname::parse)?,
         grants: grants.collect::<Result<_, _>>()?,
         certificates: certificates.collect::<Result<_, _>>()?,
         stop: spec.stop.map(decode_stop).transpose()?.unwrap_or_default(),
@@ -209,22 +223,12 @@ fn decode_environment(message: &spec::Environment) -> Result<Environment, Messag
     Ok(Environment {
         tag,
         field_sources,
-        folders: message
-            .folders
-            .iter()
-            .map(|text| Folder::parse(text))
-            .collect::<Result<_, _>>()?,
+        folders: parse_each(&message.folders, Folder::parse)?,
         has_variables: message.has_variables,
-        allowed: message
-            .allowed
-            .iter()
-            .map(|text| VariableName::parse(text))
-            .collect::<Result<_, _>>()?,
-        fixed_names: message
-            .fixed_names
-            .iter()
-            .map(|text| SecretName::parse(text).map(|name| name.folded()))
-            .collect::<Result<_, _>>()?,
+        allowed: parse_each(&message.allowed, VariableName::parse)?,
+        fixed_names: parse_each(&message.fixed_names, |text| {
+            SecretName::parse(text).map(|name| name.folded())
+        })?,
     })
 }
 
@@ -274,7 +278,7 @@ pub fn decode_volume(spec: v1::VolumeSpec) -> Result<VolumeSpec, MessageError> {
 pub(crate) fn encode_grant(grant: &Grant) -> spec::Grant {
     spec::Grant {
         secret: grant.object.to_string(),
-        class: u32::from(!grant.class.is_secret()),
+        class: variant_to_number(&CLASSES, &grant.class),
         name: grant.name.to_string(),
         target: grant.target.to_string(),
         uid: grant.uid,
@@ -284,19 +288,14 @@ pub(crate) fn encode_grant(grant: &Grant) -> spec::Grant {
         version: grant.version.to_string(),
         is_followed: grant.is_followed(),
         is_for_registry: grant.purpose == Purpose::Registry,
-        variable: grant.variable.as_ref().map_or_else(String::new, ToString::to_string),
-        field: grant.field.as_ref().map_or_else(String::new, ToString::to_string),
+        variable: grant.variable.as_ref().map_or_default(ToString::to_string),
+        field: grant.field.as_ref().map_or_default(ToString::to_string),
     }
 }
 
 pub(crate) fn decode_grant(grant: spec::Grant) -> Result<Grant, MessageError> {
-    let variable = Some(grant.variable).filter(|name| !name.is_empty());
     Ok(Grant {
-        class: variant_from_number(
-            &[Class::Secret, Class::Config],
-            "a grant's class",
-            grant.class,
-        )?,
+        class: variant_from_number(&CLASSES, "a grant's class", grant.class)?,
         object: ObjectId::parse(&grant.secret)?,
         version: VersionRef::parse(&grant.version)?,
         name: SecretName::parse(&grant.name)?,
@@ -312,8 +311,8 @@ pub(crate) fn decode_grant(grant: spec::Grant) -> Result<Grant, MessageError> {
         } else {
             Purpose::File
         },
-        variable: variable.map(|name| VariableName::parse(&name)).transpose()?,
-        field: (!grant.field.is_empty()).then(|| FieldName::parse(&grant.field)).transpose()?,
+        variable: parse_optional(&grant.variable, VariableName::parse)?,
+        field: parse_optional(&grant.field, FieldName::parse)?,
     })
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use coffer_core::time::Timestamp;
 use coffer_proto::v1;
 use serde::Serialize;
 use serde_json::Value;
+
+use crate::fields::format_time;
 
 /// A secret or config. The fields are borrowed, because a list may have thousands of these.
 #[derive(Serialize)]
@@ -117,10 +118,6 @@ struct ManagerStatus<'a> {
     addr: &'a str,
 }
 
-fn time(nanos: i64) -> String {
-    Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0)).short()
-}
-
 fn driver(name: &str) -> Option<Driver<'_>> {
     (!name.is_empty()).then_some(Driver { name })
 }
@@ -131,8 +128,8 @@ pub fn value(value: &v1::Secret, is_config: bool) -> impl Serialize {
     Object {
         id: &value.id,
         version: Version { index: value.version_index },
-        created_at: time(value.created_at),
-        updated_at: time(value.updated_at),
+        created_at: format_time(value.created_at),
+        updated_at: format_time(value.updated_at),
         spec: Spec {
             name: &spec.name,
             labels: &spec.labels,
@@ -145,7 +142,7 @@ pub fn value(value: &v1::Secret, is_config: bool) -> impl Serialize {
 /// Returns the status message for a node that is up but has a problem.
 pub fn node_message(node: &v1::Node) -> Option<String> {
     let since = Some(node.engine_silent_since).filter(|since| *since != 0)?;
-    Some(format!("the Docker Engine has not responded since {}", time(since)))
+    Some(format!("the Docker Engine has not responded since {}", format_time(since)))
 }
 
 /// Returns a node as a JSON value, to which callers can add their own fields.
@@ -153,8 +150,8 @@ pub fn node(node: &v1::Node) -> Value {
     let node = Node {
         id: &node.id,
         version: Version { index: node.version_index },
-        created_at: time(node.created_at),
-        updated_at: time(node.updated_at),
+        created_at: format_time(node.created_at),
+        updated_at: format_time(node.updated_at),
         spec: NodeSpec {
             labels: &node.labels,
             role: node.role().word(),

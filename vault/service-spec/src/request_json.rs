@@ -83,6 +83,11 @@ impl<'a> JsonObject<'a> {
         value.as_u64().map(Some).ok_or_else(|| self.invalid_type(name, "a non-negative integer"))
     }
 
+    /// Returns a number, or `default` if it is absent or 0, which Go sends for a field that is not set.
+    pub(crate) fn nonzero_or(&self, name: &str, default: u64) -> Result<u64, RequestJsonError> {
+        Ok(self.number(name)?.filter(|number| *number != 0).unwrap_or(default))
+    }
+
     pub fn signed_number(&self, name: &str) -> Result<i64, RequestJsonError> {
         let Some(value) = self.field(name) else { return Ok(0) };
         value.as_i64().ok_or_else(|| self.invalid_type(name, "a number"))

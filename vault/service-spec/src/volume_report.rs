@@ -11,6 +11,7 @@ use coffer_proto::stored::volume_use::Restart as StoredRestart;
 use coffer_proto::{bound, stored};
 use prost::Message as _;
 
+use crate::message::{variant_from_number, variant_to_number};
 use crate::message_error::MessageError;
 
 /// Each variant is stored as its index in this list.
@@ -53,46 +54,6 @@ pub fn decode_holder_report(report: stored::HolderReport) -> Result<HolderReport
 }
 
 pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
-    let holder_to = |holder: &ReportedHolder| stored::Consumer {
-        is_unit: holder.kind == HolderKind::Unit,
-        name: holder.name.clone(),
-        held: encode_held(&holder.held),
-        opened: encode_held(&holder.opened),
-        is_unobserved: holder.is_unobserved,
-        is_delivery_only: holder.is_delivery_only,
-        is_settling: holder.proof == Proof::Pending,
-        has_brief_proof: holder.proof == Proof::Brief,
-        has_full_proof: holder.proof == Proof::Full,
-        image: holder.image.clone(),
-        awaits_restart: holder.awaits_restart,
-        dependency: holder.dependency.clone(),
-        missing_volume: holder.missing_volume.clone(),
-        mistake: holder.mistake.clone(),
-        missing_value: holder.missing_value.clone(),
-        overridden: holder.overridden.clone(),
-        has_copies: holder.has_copies,
-        lacks_variables: holder.lacks_variables,
-        has_old_variables: holder.has_old_variables,
-        failure: holder.failure.as_ref().map(encode_failure),
-        on_rotation: (0..)
-            .zip(REACTIONS)
-            .find(|(_, reaction)| *reaction == holder.on_rotation)
-            .map_or(0, |pair| pair.0),
-    };
-    let volume_to = |usage: &VolumeUse| stored::VolumeUse {
-        volume: usage.volume.clone(),
-        is_truncated: usage.is_truncated,
-        is_rollback: usage.is_rollback,
-        next: usage.next.clone(),
-        is_needed: usage.is_needed,
-        shown: encode_held(&usage.shown),
-        consumers: usage.holders.iter().map(holder_to).collect(),
-        restart: match &usage.restart {
-            Restart::Idle => None,
-            Restart::Wanted => Some(StoredRestart::Wanted(stored::Blank {})),
-            Restart::Granted => Some(StoredRestart::Granted(stored::Blank {})),
-        },
-    };
     stored::VolumeReport {
         serves_docker: report.serves_docker,
         needs_driver: report.needs_driver,
@@ -100,7 +61,7 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot.clone(),
-        volumes: report.volumes.iter().map(volume_to).collect(),
+        volumes: report.volumes.iter().map(encode_use).collect(),
     }
 }
 
@@ -108,7 +69,7 @@ pub fn decode_report(report: stored::VolumeReport) -> Result<VolumeReport, Messa
     Ok(VolumeReport {
         serves_docker: report.serves_docker,
         needs_driver: report.needs_driver,
-        newer_files: report.newer_files.clone(),
+        newer_files: report.newer_files,
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot,
@@ -133,6 +94,23 @@ pub fn decode_held(versions: Vec<stored::Held>) -> Result<Vec<HeldVersion>, Mess
     versions.into_iter().map(from_message).collect()
 }
 
+fn encode_use(usage: &VolumeUse) -> stored::VolumeUse {
+    stored::VolumeUse {
+        volume: usage.volume.clone(),
+        is_truncated: usage.is_truncated,
+        is_rollback: usage.is_rollback,
+        next: usage.next.clone(),
+        is_needed: usage.is_needed,
+        shown: encode_held(&usage.shown),
+        consumers: usage.holders.iter().map(encode_holder).collect(),
+        restart: match &usage.restart {
+            Restart::Idle => None,
+            Restart::Wanted => Some(StoredRestart::Wanted(stored::Blank {})),
+            Restart::Granted => Some(StoredRestart::Granted(stored::Blank {})),
+        },
+    }
+}
+
 fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     Ok(VolumeUse {
         volume: usage.volume,
@@ -150,8 +128,40 @@ fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     })
 }
 
+fn encode_holder(holder: &ReportedHolder) -> stored::Consumer {
+    stored::Consumer {
+        is_unit: holder.kind == HolderKind::Unit,
+        name: holder.name.clone(),
+        held: encode_held(&holder.held),
+        opened: encode_held(&holder.opened),
+        is_unobserved: holder.is_unobserved,
+        is_delivery_only: holder.is_delivery_only,
+        is_settling: holder.proof == Proof::Pending,
+        has_brief_proof: holder.proof == Proof::Brief,
+        has_full_proof: holder.proof == Proof::Full,
+        image: holder.image.clone(),
+        awaits_restart: holder.awaits_restart,
+        dependency: holder.dependency.clone(),
+        missing_volume: holder.missing_volume.clone(),
+        mistake: holder.mistake.clone(),
+        missing_value: holder.missing_value.clone(),
+        overridden: holder.overridden.clone(),
+        has_copies: holder.has_copies,
+        lacks_variables: holder.lacks_variables,
+        has_old_variables: holder.has_old_variables,
+        failure: holder.failure.as_ref().map(encode_failure),
+        on_rotation: variant_to_number(&REACTIONS, &holder.on_rotation),
+    }
+}
+
 fn decode_holder(holder: stored::Consumer) -> Result<ReportedHolder, MessageError> {
-    let on_rotation = (0..).zip(REACTIONS).find(|(number, _)| *number == holder.on_rotation);
+    let proof = match holder {
+        stored::Consumer { is_settling: true, .. } => Proof::Pending,
+        stored::Consumer { has_brief_proof: true, .. } => Proof::Brief,
+        stored::Consumer { has_full_proof: true, .. } => Proof::Full,
+        _ => Proof::None,
+    };
+
     Ok(ReportedHolder {
         kind: if holder.is_unit { HolderKind::Unit } else { HolderKind::Container },
         name: holder.name,
@@ -159,12 +169,7 @@ fn decode_holder(holder: stored::Consumer) -> Result<ReportedHolder, MessageErro
         opened: decode_held(holder.opened)?,
         is_unobserved: holder.is_unobserved,
         is_delivery_only: holder.is_delivery_only,
-        proof: match (holder.is_settling, holder.has_brief_proof, holder.has_full_proof) {
-            (true, ..) => Proof::Pending,
-            (_, true, _) => Proof::Brief,
-            (.., true) => Proof::Full,
-            _ => Proof::None,
-        },
+        proof,
         image: holder.image,
         awaits_restart: holder.awaits_restart,
         dependency: holder.dependency,
@@ -176,7 +181,7 @@ fn decode_holder(holder: stored::Consumer) -> Result<ReportedHolder, MessageErro
         lacks_variables: holder.lacks_variables,
         has_old_variables: holder.has_old_variables,
         failure: holder.failure.map(decode_failure).transpose()?,
-        on_rotation: on_rotation.ok_or(MessageError::Range { field: "on_rotation" })?.1,
+        on_rotation: variant_from_number(&REACTIONS, "on_rotation", holder.on_rotation)?,
     })
 }
 
