@@ -153,14 +153,7 @@ async fn apply(
     }
 
     if !yes && plan.changes.iter().any(|change| change.reduces_access) {
-        if !io::stdin().is_terminal() {
-            return Err(Failure::new(
-                "nothing was changed: this plan removes access, and standard input is not a terminal; pass --yes to confirm",
-            ));
-        }
-        if !confirm::is_confirmed(host, "This plan removes access. Apply it?") {
-            return Err(AccessError::Cancelled.into());
-        }
+        confirm_removal(host)?;
     }
 
     // Reconnect, since the connection may have closed during the prompt.
@@ -179,6 +172,16 @@ async fn apply(
         exposure::summarize(&client, &format!("identity:{name}")).await?;
     }
     Ok(())
+}
+
+fn confirm_removal(host: &Host) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::new(
+            "nothing was changed: this plan removes access, and standard input is not a terminal; pass --yes to confirm",
+        ));
+    }
+    let is_confirmed = confirm::is_confirmed(host, "This plan removes access. Apply it?");
+    Ok(is_confirmed.ok_or(AccessError::Cancelled)?)
 }
 
 /// Returns the name of the identity that a change removes, if any.

@@ -189,14 +189,7 @@ async fn compare(
     let listed = folder::list_prefix(client, folder.as_str()).await?;
     let exists = |path: &str| listed.contains_key(&Folded::of(&format!("{folder}{path}")));
 
-    let mut lacking: Vec<_> = paths.iter().map(|path| (*path).to_owned()).collect();
-    lacking.retain(|path| !exists(path) && plan.moved().all(|entry| entry.path != *path));
-    if !lacking.is_empty() {
-        return Err(Failure::new(format_args!(
-            "the env files have placeholders for {}, which {folder} does not have. Check --prefix, bring them back with 'coffer secret undelete', or correct their lines",
-            truncated_list(&lacking, NAMES_SHOWN)
-        )));
-    }
+    refuse_dangling(folder, paths.iter().copied().filter(|path| !exists(path)), plan)?;
 
     let stored =
         read_current(client, folder, plan.moved().filter(|entry| exists(&entry.path))).await?;
@@ -234,6 +227,23 @@ async fn compare(
         )));
     }
     Ok((batch, report))
+}
+
+/// Fails if one of the `absent` paths, which the folder lacks, is not about to be imported either.
+fn refuse_dangling<'a>(
+    folder: &Folder,
+    absent: impl Iterator<Item = &'a str>,
+    plan: &Plan<'_>,
+) -> Result<(), Failure> {
+    let lacking = absent.filter(|path| plan.moved().all(|entry| entry.path != *path));
+    let lacking: Vec<_> = lacking.map(str::to_owned).collect();
+    if !lacking.is_empty() {
+        return Err(Failure::new(format_args!(
+            "the env files have placeholders for {}, which {folder} does not have. Check --prefix, bring them back with 'coffer secret undelete', or correct their lines",
+            truncated_list(&lacking, NAMES_SHOWN)
+        )));
+    }
+    Ok(())
 }
 
 /// Names the services that use a reference. `uses` has the references of each service.

@@ -138,11 +138,7 @@ pub(super) async fn remove(
             return Err(Failure::new("remove a folder on its own, and without --purge"));
         }
 
-        let mut batch = Batch::new(folder.as_str()).forced_if(force);
-        for (name, secret) in list(&client, &folder).await? {
-            batch.remove(&name, secret.current, secret.version_index);
-        }
-
+        let batch = removal_of(&client, &folder).await?.forced_if(force);
         batch.preview(&client).await?;
         confirm::proceed(host, yes, "this removes a whole folder")?;
         batch.apply(&client, None).await?;
@@ -180,6 +176,15 @@ pub(super) async fn remove(
     batch.send(&client, false).await?;
     references.iter().try_for_each(out::line)?;
     Ok(true)
+}
+
+/// Returns the batch that removes every secret of a folder.
+async fn removal_of(client: &Client, folder: &Folder) -> Result<Batch, Failure> {
+    let mut batch = Batch::new(folder.as_str());
+    for (name, secret) in list(client, folder).await? {
+        batch.remove(&name, secret.current, secret.version_index);
+    }
+    Ok(batch)
 }
 
 /// Gives each of `targets`, written as `NAME@VERSION`, that version again. Repeating it is harmless.

@@ -28,11 +28,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     refuse_duplicates(&args.secrets, &args.configs)?;
     let mode = args.mode.unwrap_or_default();
     reject_global_replicas(mode.is_global(), &args.settings)?;
-    let name = match args.name.as_str() {
-        "" if args.if_missing.is_set => return Err(Failure::new("--if-missing needs --name")),
-        "" => ServiceName::parse(&random_service_name(random::bytes()))?,
-        name => ServiceName::parse(name)?,
-    };
+    let name = choose_name(&args)?;
 
     let env = args.env.resolve()?;
     // Clap guarantees at least one word. A plain command has no image.
@@ -75,6 +71,16 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     out::line(&id)?;
     warn_about_folders(&client, &spec).await?;
     wait(&client, args.wait, &id).await
+}
+
+/// Returns the name from `--name`, or a random one.
+fn choose_name(args: &CreateServiceArgs) -> Result<ServiceName, Failure> {
+    match args.name.as_str() {
+        // No existing service would ever have a random name.
+        "" if args.if_missing.is_set => Err(Failure::new("--if-missing needs --name")),
+        "" => Ok(ServiceName::parse(&random_service_name(random::bytes()))?),
+        name => Ok(ServiceName::parse(name)?),
+    }
 }
 
 /// Sets how a task starts, and warns about any stream options that are dropped.
