@@ -5,6 +5,7 @@
 pub mod attribution;
 mod checkpoint;
 mod cluster_action;
+mod event_detail;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,6 +17,7 @@ use crate::time::Timestamp;
 
 pub use checkpoint::{Checkpoint, CheckpointError};
 pub use cluster_action::ClusterAction;
+pub(crate) use event_detail::EventDetail;
 
 pub const DAY_SECS: u64 = 86_400;
 /// How long to keep warning about lost audit records. The warning cannot be dismissed, because an

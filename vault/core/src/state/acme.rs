@@ -13,7 +13,7 @@ use crate::access::{
     add_authors,
 };
 use crate::acme::{Acme, AcmeAction, ClientChange, ClientStep, ExternalKey, KeyBlock, KeyStatus};
-use crate::audit::ClusterAction;
+use crate::audit::{ClusterAction, EventDetail};
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
@@ -24,8 +24,8 @@ impl Stamp {
     /// Names the client in the audit record, ahead of the list of names, which may be truncated.
     fn audit_client(&mut self, client: &str) {
         if let Some((_, detail)) = &mut self.audited {
-            detail
-                .insert_str(detail.rfind(" for ").unwrap_or(detail.len()), &format!(" ({client})"));
+            let EventDetail { event, names } = EventDetail::parse(detail);
+            *detail = EventDetail { event: &format!("{event} ({client})"), names }.to_string();
         }
     }
 }
@@ -181,7 +181,8 @@ impl State {
         }
 
         let names = key.spec.names().join(", ");
-        let detail = format!("created ACME key {id} with profile {profile} for {names}");
+        let event = format!("created ACME key {id} with profile {profile}");
+        let detail = EventDetail { event: &event, names: Some(&names) }.to_string();
 
         // Quotas are checked on the result, so add the key to a copy.
         let mut next = Acme::clone(&self.acme);

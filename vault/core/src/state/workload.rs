@@ -10,7 +10,7 @@ use coffer_pki::workload::{Reason, Revocation, Serial};
 use super::command::{ObjectKind, Outcome, Refusal};
 use super::{Stamp, State, invalid, not_found};
 use crate::access::{Kind, RefusalKind, RequiredPermission, Verb};
-use crate::audit::ClusterAction;
+use crate::audit::{ClusterAction, EventDetail};
 use crate::exposure::ClusterKey;
 use crate::id::{ObjectId, ServiceId};
 use crate::keys::seal::Sealed;
@@ -182,11 +182,11 @@ impl State {
 
         let requester = request.requester_name();
         let until = Timestamp::from_secs(record.expiry_secs).to_second();
-        let detail = format!(
-            "issued certificate {serial} to {requester} from profile {} until {until} for {}",
-            request.profile,
-            request.names_text()
+        let profile = &request.profile;
+        let event = format!(
+            "issued certificate {serial} to {requester} from profile {profile} until {until}"
         );
+        let detail = EventDetail { event: &event, names: Some(&request.names_text()) }.to_string();
         stamp.audit_kind = Some(ClusterAction::CertificateIssued);
         stamp.audit_certificate(request, detail);
 
@@ -237,11 +237,8 @@ impl State {
 
         let request = &record.request;
         let requester = request.requester_name();
-        let names = request.names_text();
-        let detail = format!(
-            "revoked certificate {serial} of {requester} ({}) for {names}",
-            reason.as_str()
-        );
+        let event = format!("revoked certificate {serial} of {requester} ({})", reason.as_str());
+        let detail = EventDetail { event: &event, names: Some(&request.names_text()) }.to_string();
         stamp.audit_kind = Some(ClusterAction::CertificateRevoked);
         stamp.audit_certificate(request, detail);
 

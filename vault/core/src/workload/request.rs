@@ -143,7 +143,7 @@ impl CertificateRequest {
             (Requester::Service { .. }, _) => format!("service {service}"),
             (Requester::Task { .. }, Some(slot @ 1..)) => format!("task {service}.{slot}"),
             (Requester::Task { node, .. }, _) => format!("task {service}.{node}"),
-            (Requester::User, _) if self.owner.is_empty() => "user root".to_owned(),
+            (Requester::User, _) if self.owner.is_empty() => Owner::User("root").to_string(),
             (Requester::User, _) => self.owner.clone(),
             (Requester::Acme { key, .. }, _) => format!("acme {key}"),
         }

@@ -14,8 +14,8 @@ use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::workload::limits::SWEEP_BATCH;
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Record, Requester, Terms,
-    Variables, Workload,
+    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Owner, Record, Requester,
+    Terms, Variables, Workload,
 };
 use coffer_memory::Guarded;
 use coffer_os::per_key::PerKey;
@@ -213,10 +213,10 @@ impl Manager {
 
         let variables = Variables { service: service.clone(), ..Variables::default() };
         let owner = match (permissions.identity(), &context.actor) {
-            (Some(identity), _) => format!("user {}", identity.name),
-            (None, Some(actor)) if actor.client.is_some() => "user tls-ca".to_owned(),
+            (Some(identity), _) => Owner::User(identity.name.as_str()).to_string(),
+            (None, Some(actor)) if actor.client.is_some() => Owner::User("tls-ca").to_string(),
             (None, Some(actor)) if !permissions.is_root() => {
-                format!("user #{}", accounting_uid(actor.uid))
+                Owner::User(&format!("#{}", accounting_uid(actor.uid))).to_string()
             }
             (None, _) => String::new(),
         };

@@ -10,7 +10,7 @@ use crate::exposure::{Case, Item, ItemKind, Reason, Subject};
 use crate::id::ServiceId;
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::workload::{Record, Requester};
+use crate::workload::{Owner, Record, Requester};
 
 /// How far a certificate's date, which comes from a manager's clock, may be from the cluster's
 /// time.
@@ -110,7 +110,8 @@ impl Search<'_> {
     }
 
     fn reason_for_user(&self, record: &Record, requester: &str) -> Option<Arc<Reason>> {
-        let name = IdentityName::parse(requester.strip_prefix("user ")?).ok()?;
+        let Owner::User(name) = Owner::parse(requester)? else { return None };
+        let name = IdentityName::parse(name).ok()?;
         if self.reach.routes_to(&name).iter().any(|route| self.overlaps(record, route, None)) {
             return Some(Reason::plain(format!("issued to {name}")));
         }

@@ -10,6 +10,7 @@ use crate::secret::{Class, VersionRef};
 use crate::state::command::Refusal;
 use crate::state::{State, invalid, no_version};
 use crate::time::Timestamp;
+use crate::workload::Owner;
 
 /// The number of subjects that the error for an ambiguous name lists.
 const CHOICES_NAMED: usize = 5;
@@ -218,7 +219,7 @@ impl State {
     }
 
     fn remembers(&self, name: &IdentityName) -> bool {
-        let owner = format!("user {name}");
+        let owner = Owner::User(name.as_str()).to_string();
         self.policy.has_name(name)
             || self.policy.former_logins().any(|(_, former)| former.owners.contains(name))
             || self.exposure.links.of(&Party::Identity(name.clone())).next().is_some()
