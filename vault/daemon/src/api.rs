@@ -57,6 +57,9 @@ pub use node_port::serve_nodes;
 /// a challenge or log in.
 const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
 
+/// The result of a gRPC call.
+type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
+
 /// Serves gRPC and the HTTP APIs on the socket and the API port, until `stop` completes.
 pub(crate) async fn serve(
     socket: UnixListener,

@@ -15,6 +15,7 @@ use tonic::codegen::http;
 use tonic::{Request, Response, Status};
 use tower::ServiceExt as _;
 
+use super::Reply;
 use super::authorize::GateLayer;
 use super::convert::request_context;
 use super::listener::{Peer, Proof};
@@ -40,24 +41,18 @@ pub(super) fn routes(gate: &GateLayer) -> Router {
 }
 
 impl Acme for Daemon {
-    async fn nonce(
-        &self,
-        _: Request<v1::AcmeNonceRequest>,
-    ) -> Result<Response<v1::AcmeNonce>, Status> {
+    async fn nonce(&self, _: Request<v1::AcmeNonceRequest>) -> Reply<v1::AcmeNonce> {
         Ok(Response::new(v1::AcmeNonce { nonce: self.manager()?.acme_nonce().await? }))
     }
 
-    async fn submit(
-        &self,
-        request: Request<v1::AcmeRequest>,
-    ) -> Result<Response<v1::AcmeResponse>, Status> {
+    async fn submit(&self, request: Request<v1::AcmeRequest>) -> Reply<v1::AcmeResponse> {
         // A direct caller could claim any URL, and so relay a request signed for another server.
         let peer = request.extensions().get::<Peer>();
         if peer.is_none_or(|peer| peer.proof != Some(Proof::Anonymous)) {
             return Err(Status::permission_denied("send ACME requests to /acme/ over HTTPS"));
         }
 
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let manager = self.manager()?;
         let v1::AcmeRequest { url, jws } = request.into_inner();
         let jws = Jws::parse(&jws).map_err(problem_status)?;
@@ -74,10 +69,7 @@ impl Acme for Daemon {
         }))
     }
 
-    async fn renewal(
-        &self,
-        request: Request<v1::AcmeRenewalRequest>,
-    ) -> Result<Response<v1::AcmeRenewal>, Status> {
+    async fn renewal(&self, request: Request<v1::AcmeRenewalRequest>) -> Reply<v1::AcmeRenewal> {
         let state = self.manager()?.read().await?.state;
         let window =
             state.acme_renewal_window(&request.get_ref().certificate_id).map_err(problem_status)?;

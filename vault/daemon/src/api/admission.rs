@@ -171,7 +171,7 @@ pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>>
 
 impl Reader {
     pub(super) fn from_request<T>(daemon: &Daemon, request: &Request<T>) -> Result<Self, Status> {
-        let actor = request_context(request, &[])?.actor.unwrap_or(Actor::CLUSTER);
+        let actor = request_context(request).actor.unwrap_or(Actor::CLUSTER);
         Ok(Self { manager: daemon.manager()?, actor, confirmed_at: Instant::now() })
     }
 

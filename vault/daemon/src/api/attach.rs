@@ -23,8 +23,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::admission::{Reader, ResponseStream};
 use super::cluster::callers::caller;
-use super::convert;
 use super::errors::OrStatus as _;
+use super::{Reply, convert};
 use crate::node::Daemon;
 
 /// The memory of a call's two queues, in KiB.
@@ -34,7 +34,7 @@ pub(super) const QUEUES_KIB: usize = (2 * ATTACH_QUEUE_MAX * ATTACH_CHUNK_BYTES)
 pub(super) async fn serve_client(
     daemon: &Daemon,
     mut request: Request<Streaming<AttachInput>>,
-) -> Result<Response<ResponseStream<AttachOutput>>, Status> {
+) -> Reply<ResponseStream<AttachOutput>> {
     let (task_id, key) = read_request(request.get_mut()).await?;
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let reader = Reader::from_request(daemon, &request)?;
@@ -80,7 +80,7 @@ pub(super) async fn serve_client(
 pub(super) async fn serve_manager(
     daemon: &Daemon,
     mut messages: Streaming<AttachInput>,
-) -> Result<Response<ResponseStream<AttachOutput>>, Status> {
+) -> Reply<ResponseStream<AttachOutput>> {
     let (task, _) = read_request(&mut messages).await?;
     let TaskStreams { input, output } = daemon.offers.take(task).await?;
 
@@ -92,10 +92,7 @@ pub(super) async fn serve_manager(
 impl TaskRelay for Daemon {
     type OfferStream = ResponseStream<AttachInput>;
 
-    async fn offer(
-        &self,
-        request: Request<Streaming<AttachOutput>>,
-    ) -> Result<Response<Self::OfferStream>, Status> {
+    async fn offer(&self, request: Request<Streaming<AttachOutput>>) -> Reply<Self::OfferStream> {
         let node = caller(&request)?;
         let mut output = request.into_inner();
         let Some(Output::TaskId(id)) = output.message().await?.and_then(|first| first.kind) else {

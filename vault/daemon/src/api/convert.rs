@@ -13,10 +13,10 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
 use coffer_core::number::saturate;
 use coffer_core::secret::{Class, Secret, VersionLabel};
-use coffer_core::service::TaskSpec;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::task::{Task, TaskState};
 use coffer_core::service::volume::HolderKind;
+use coffer_core::service::{Service, TaskSpec};
 use coffer_core::state::command::Actor;
 use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::{HeldCount, State};
@@ -82,21 +82,30 @@ pub(super) fn required_field<T>(field: &'static str, value: Option<T>) -> Result
     value.ok_or(RequestError::Missing { field })
 }
 
-/// Builds the context with the call's actor and the request ID that makes retries idempotent.
-pub(super) fn request_context<T>(
+/// Builds the context with the call's actor.
+pub(super) fn request_context<T>(request: &Request<T>) -> RequestContext {
+    let admitted = request.extensions().get::<Admitted>();
+    RequestContext {
+        request: None,
+        // The gate sets an actor on every call. A command without one is attributed to the cluster
+        // itself.
+        actor: Some(admitted.map_or(Actor::CLUSTER, |admitted| admitted.actor.clone())),
+        is_forced: false,
+        audited: admitted.map(|admitted| Arc::clone(&admitted.audited)),
+    }
+}
+
+/// Like `request_context`, but adds the ID that makes retries idempotent, unless it is empty.
+pub(super) fn idempotent_context<T>(
     request: &Request<T>,
     request_id: &[u8],
 ) -> Result<RequestContext, RequestError> {
-    let admitted = request.extensions().get::<Admitted>();
-    // The gate sets an actor on every call. A command without one is attributed to the cluster
-    // itself.
-    let actor = admitted.map_or(Actor::CLUSTER, |admitted| admitted.actor.clone());
-    Ok(RequestContext {
-        request: self::request_id(request_id)?.map(|id| scope_to_caller(&actor, id)),
-        actor: Some(actor),
-        is_forced: false,
-        audited: admitted.map(|admitted| Arc::clone(&admitted.audited)),
-    })
+    let mut context = request_context(request);
+    if !request_id.is_empty() {
+        let id = RequestId(request_id.try_into().map_err(|_| RequestError::Request)?);
+        context.request = context.actor.as_ref().map(|actor| scope_to_caller(actor, id));
+    }
+    Ok(context)
 }
 
 /// Builds a response tagged with the objects that it refers to, for the audit.
@@ -115,6 +124,11 @@ pub(super) fn response_for_named_object<T>(message: T, id: ObjectId, name: &str)
     response
 }
 
+/// Like `response_for_named_object`, for a service or a volume.
+pub(super) fn response_for_service<T>(message: T, service: &Service) -> Response<T> {
+    response_for_named_object(message, service.id.object(), service.spec.name.as_str())
+}
+
 /// Scopes a request ID to its caller. Results are cached by this ID, so callers other than root can
 /// neither read nor plant another caller's result.
 fn scope_to_caller(actor: &Actor, id: RequestId) -> RequestId {
@@ -127,19 +141,14 @@ fn scope_to_caller(actor: &Actor, id: RequestId) -> RequestId {
     RequestId(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
-fn request_id(bytes: &[u8]) -> Result<Option<RequestId>, RequestError> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-    bytes.try_into().map(|id| Some(RequestId(id))).map_err(|_| RequestError::Request)
-}
-
 /// Returns the start position and size of a page.
 pub(super) fn page(limit: u32, after: &str) -> (Option<Folded>, usize) {
-    let requested = usize::try_from(limit).unwrap_or(PAGE_MAX);
-    let limit = if requested == 0 { PAGE_DEFAULT } else { requested.min(PAGE_MAX) };
-    let after = (!after.is_empty()).then(|| Folded::of(after));
-    (after, limit)
+    (non_empty(after).map(Folded::of), page_size(limit))
+}
+
+/// Returns the size of a page, given the limit in a request.
+pub(super) fn page_size(limit: u32) -> usize {
+    non_zero(limit).map_or(PAGE_DEFAULT, |limit| saturate::<usize>(limit).min(PAGE_MAX))
 }
 
 /// A page of messages, limited in both count and bytes so that it always fits in one response.
@@ -187,6 +196,25 @@ impl<T: Message> Page<T> {
 
 pub(super) fn nanos(timestamp: Timestamp) -> i64 {
     saturate(timestamp.nanos())
+}
+
+/// Parses nanoseconds since the Unix epoch. An earlier time becomes the epoch.
+pub(super) fn timestamp(nanos: i64) -> Timestamp {
+    Timestamp::from_nanos(nanos.try_into().unwrap_or(0))
+}
+
+/// Reads a string field, which is empty if it was not set.
+pub(super) fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+/// Reads a numeric field, which is zero if it was not set.
+pub(super) fn non_zero<T: Default + PartialEq>(number: T) -> Option<T> {
+    (number != T::default()).then_some(number)
+}
+
+pub(super) fn parse_labels(message: Option<v1::Labels>) -> Result<Option<Labels>, RequestError> {
+    Ok(message.map(|message| Labels::parse(message.labels)).transpose()?)
 }
 
 pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), RequestError> {
@@ -359,7 +387,7 @@ pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1:
         service_id: task.service.to_string(),
         slot: task.slot,
         node_id: task.node.to_string(),
-        node_hostname: node.map_or_else(String::new, |node| node.hostname.clone()),
+        node_hostname: node.map_or_default(|node| node.hostname.clone()),
         state: task.status.state.number(),
         desired_state: desired.number(),
         status_at: nanos(task.status.at),
@@ -372,7 +400,7 @@ pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1:
         },
         exit_code: task.status.exit_code,
         container,
-        command: spec.map_or_else(String::new, |spec| truncated_command(spec, can_read)),
+        command: spec.map_or_default(|spec| truncated_command(spec, can_read)),
         is_outdated: service.is_none_or(|service| service.spec_index != task.spec_index),
         service_name,
         created_at: nanos(task.created_at),

@@ -4,6 +4,7 @@ use coffer_core::access::Verdict;
 use coffer_core::acme::KeyStatus;
 use coffer_core::catalog::Health;
 use coffer_core::exposure::{ItemKind, ItemState};
+use coffer_core::node::{Availability, Role};
 use coffer_core::secret::Class;
 use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::rotation::RoundStep;
@@ -11,7 +12,8 @@ use coffer_core::service::holder::HolderState;
 use coffer_core::service::volume::{CopyState, HolderKind, OnRotation};
 use coffer_core::state::command::ObjectKind;
 use coffer_core::state::event::EventAction;
-use coffer_core::state::{CertificateStatus, CreationKind, NextStep};
+use coffer_core::state::{CertificateStatus, ChangeState, CreationKind, NextStep};
+use coffer_pki::rotation::Phase;
 use coffer_proto::v1;
 
 /// A state or kind that has an enum in the API.
@@ -34,8 +36,10 @@ macro_rules! to_wire {
 }
 
 to_wire! {
+    Availability => Availability { Active, Pause, Drain }
     CanaryResult => CanaryState { Passed, Untested, Failed, Aborted }
     CertificateStatus => CertStatus { Valid, Overdue, Replaced, Revoked, Expired, Untrusted }
+    ChangeState => ChangeState { Done, Stale, Unconfirmed, Waiting, Blocked, Failed }
     Class => ObjectKind { Secret, Config }
     CopyState => VolumeState { Failed, Retained, Down, Updating, Removing, Ready }
     CreationKind => CreationKind { Workload, Credential, JoinToken }
@@ -52,6 +56,8 @@ to_wire! {
         ForceRound, InspectRound, EditFields, StartRound, StoreValue, RestartHolders, Confirm
     }
     OnRotation => OnRotation { Nothing, Signal, Restart }
+    Phase => RootPhase { Prepared, Trusting, Reissuing, Retiring, Withdrawing }
+    Role => NodeRole { Worker, Manager }
     RoundStep => RoundStep { Idle, Waiting, Testing, Canary, Halted }
     Verdict => AccessRequestStatus { Approved, Denied, Withdrawn }
 }

@@ -1,9 +1,11 @@
 //! Converts the daemon's errors to gRPC statuses. A manager's errors are converted in
 //! `coffer_manager::status`.
 
+use std::fmt::Display;
+
 use coffer_core::state::command::Refusal;
 use coffer_core::state::filter::FilterError;
-use coffer_manager::recovery::backup::{OpenError, SaveError};
+use coffer_manager::recovery::backup::SaveError;
 use coffer_manager::recovery::restore::RestoreError;
 pub(super) use coffer_manager::status::{call_error_status, refusal_status};
 use coffer_manager::{ClusterInitError, LockingError};
@@ -23,6 +25,16 @@ pub(super) fn no_such_call() -> Status {
     )
 }
 
+/// Reports a problem with the caller's request.
+pub(super) fn invalid(error: impl Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Reports a fault that the caller cannot correct.
+pub(super) fn internal(error: impl Display) -> Status {
+    Status::internal(error.to_string())
+}
+
 /// An extension trait that converts a refusal to a status, so that handlers can use `?`.
 pub(super) trait OrStatus<T> {
     fn or_status(self) -> Result<T, Status>;
@@ -39,33 +51,33 @@ fn wrong_state(reason: ErrorReason, error: &dyn std::error::Error) -> Status {
     reason.attach(Status::failed_precondition(error.to_string()))
 }
 
-pub(super) fn call_status(error: &CallError) -> Status {
+pub(super) fn call_status(error: CallError) -> Status {
     match error {
-        CallError::NotInACluster => wrong_state(ErrorReason::NotInCluster, error),
-        CallError::Locked => wrong_state(ErrorReason::Locked, error),
-        CallError::Worker => wrong_state(ErrorReason::Worker, error),
-        CallError::Manager(error) => call_error_status(error),
+        CallError::NotInACluster => wrong_state(ErrorReason::NotInCluster, &error),
+        CallError::Locked => wrong_state(ErrorReason::Locked, &error),
+        CallError::Worker => wrong_state(ErrorReason::Worker, &error),
+        CallError::Manager(error) => call_error_status(&error),
         CallError::Role(_) => Status::new(Code::FailedPrecondition, error.to_string()),
         CallError::Value(_) => Status::new(Code::Internal, error.to_string()),
     }
 }
 
-pub(super) fn init_status(error: &InitError) -> Status {
+pub(super) fn init_status(error: InitError) -> Status {
     match error {
         InitError::Exists => refusal_status(&Refusal::ClusterExists),
         InitError::Differs(_) => Status::new(Code::AlreadyExists, error.to_string()),
         InitError::Address(address) => Status::new(Code::InvalidArgument, address.to_string()),
         InitError::Found(ClusterInitError::Call(error))
-        | InitError::Restore(RestoreError::Call(error)) => call_error_status(error),
-        InitError::Port(_) => Status::new(Code::Unavailable, chain(error)),
-        InitError::Join(error) => join_status(error),
-        InitError::Found(_) | InitError::Restore(_) => Status::new(Code::Internal, chain(error)),
+        | InitError::Restore(RestoreError::Call(error)) => call_error_status(&error),
+        InitError::Port(_) => Status::new(Code::Unavailable, chain(&error)),
+        InitError::Join(error) => join_status(&error),
+        InitError::Found(_) | InitError::Restore(_) => Status::new(Code::Internal, chain(&error)),
         InitError::Call(error) => call_status(error),
         InitError::Locking(error) => locking_status(error),
     }
 }
 
-pub(super) fn force_status(error: &ForceError) -> Status {
+pub(super) fn force_status(error: ForceError) -> Status {
     let code = match error {
         ForceError::NotInACluster
         | ForceError::Locked
@@ -74,24 +86,19 @@ pub(super) fn force_status(error: &ForceError) -> Status {
         | ForceError::HasLeader { .. } => Code::FailedPrecondition,
         ForceError::Port(_) | ForceError::Alone(_) | ForceError::Manager(_) => Code::Internal,
     };
-    Status::new(code, chain(error))
+    Status::new(code, chain(&error))
 }
 
-pub(super) fn save_status(error: &SaveError) -> Status {
+pub(super) fn save_status(error: SaveError) -> Status {
     match error {
-        SaveError::Call(error) => call_error_status(error),
+        SaveError::Call(error) => call_error_status(&error),
         SaveError::KeysMissing | SaveError::NoCluster => {
             Status::new(Code::FailedPrecondition, error.to_string())
         }
     }
 }
 
-/// Reports any problem with an uploaded backup as an invalid argument.
-pub(super) fn backup_status(error: &OpenError) -> Status {
-    Status::new(Code::InvalidArgument, error.to_string())
-}
-
-pub(super) fn leave_status(error: &LeaveError) -> Status {
+pub(super) fn leave_status(error: LeaveError) -> Status {
     let code = match error {
         LeaveError::NotInACluster
         | LeaveError::LastManager
@@ -102,31 +109,31 @@ pub(super) fn leave_status(error: &LeaveError) -> Status {
         LeaveError::RootOnly => Code::PermissionDenied,
         LeaveError::Io(_) => Code::Internal,
     };
-    Status::new(code, chain(error))
+    Status::new(code, chain(&error))
 }
 
-pub(super) fn locking_status(error: &LockingError) -> Status {
+pub(super) fn locking_status(error: LockingError) -> Status {
     match error {
         LockingError::Off | LockingError::Superseded => {
             Status::new(Code::FailedPrecondition, error.to_string())
         }
         LockingError::DiskTimeout => Status::new(Code::Unavailable, error.to_string()),
-        LockingError::Call(error) => call_error_status(error),
+        LockingError::Call(error) => call_error_status(&error),
         LockingError::Value(_) => Status::new(Code::Internal, error.to_string()),
     }
 }
 
-pub(super) fn unlock_status(error: &UnlockError) -> Status {
+pub(super) fn unlock_status(error: UnlockError) -> Status {
     let code = match error {
-        UnlockError::NotInACluster => return wrong_state(ErrorReason::NothingToUnlock, error),
-        UnlockError::NotLocked => return wrong_state(ErrorReason::NotLocked, error),
+        UnlockError::NotInACluster => return wrong_state(ErrorReason::NothingToUnlock, &error),
+        UnlockError::NotLocked => return wrong_state(ErrorReason::NotLocked, &error),
         UnlockError::Text(_) => Code::InvalidArgument,
         UnlockError::WrongKey => Code::Unauthenticated,
         UnlockError::TooSoon => Code::ResourceExhausted,
         UnlockError::Port(_) => Code::Unavailable,
         UnlockError::Manager(_) => Code::Internal,
     };
-    Status::new(code, chain(error))
+    Status::new(code, chain(&error))
 }
 
 fn join_status(error: &JoinError) -> Status {
@@ -175,7 +182,7 @@ impl From<Status> for JoinError {
 
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
-        call_status(&error)
+        call_status(error)
     }
 }
 

@@ -201,7 +201,7 @@ impl Handshaker {
                 let state = manager.consensus().view().state;
                 if let ProvenIdentity::Node(claim) = &identity {
                     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                    let certificate = certificate.map_or_else(Vec::new, |leaf| leaf.to_vec());
+                    let certificate = certificate.map_or_default(|leaf| leaf.to_vec());
                     self.open_connections.suspects.observe(&certificate, claim, &state);
                     manager.metrics().worker_handshakes.increment();
                 }

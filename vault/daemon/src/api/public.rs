@@ -214,7 +214,7 @@ impl PublicServer {
 fn parse_origin(header: &str, names: &[String]) -> Option<String> {
     let authority: Authority = header.parse().ok()?;
     let host = authority.host();
-    let port = authority.port_u16().map_or_else(String::new, |port| format!(":{port}"));
+    let port = authority.port_u16().map_or_default(|port| format!(":{port}"));
     let is_known = |name: &String| {
         host.eq_ignore_ascii_case(&if name.contains(':') {
             format!("[{name}]")

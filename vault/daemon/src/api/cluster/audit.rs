@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::callers::caller;
+use crate::api::Reply;
 use crate::api::operator::audit_scan::scan;
 use crate::node::Daemon;
 
@@ -27,10 +28,7 @@ type PageRequests = mpsc::Sender<Result<v1::AuditPageRequest, Status>>;
 impl AuditRelay for Daemon {
     type ServeStream = ReceiverStream<Result<v1::AuditPageRequest, Status>>;
 
-    async fn serve(
-        &self,
-        request: Request<Streaming<v1::AuditPage>>,
-    ) -> Result<Response<Self::ServeStream>, Status> {
+    async fn serve(&self, request: Request<Streaming<v1::AuditPage>>) -> Reply<Self::ServeStream> {
         let requests = self.relay.listen(caller(&request)?);
         let (worker, receiver) = mpsc::channel(1);
         tokio::spawn(relay(requests, worker, request.into_inner()));

@@ -16,7 +16,7 @@ use coffer_proto::swarmkit::{self, node_spec};
 use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Response, Status};
 
-use crate::api::errors;
+use crate::api::{Reply, errors};
 use crate::node::Daemon;
 
 impl Ca for Daemon {
@@ -24,7 +24,7 @@ impl Ca for Daemon {
     async fn get_root_ca_certificate(
         &self,
         _request: Request<swarmkit::GetRootCaCertificateRequest>,
-    ) -> Result<Response<swarmkit::GetRootCaCertificateResponse>, Status> {
+    ) -> Reply<swarmkit::GetRootCaCertificateResponse> {
         let manager = self.manager()?;
         // The caller checks this certificate against a join token, so return the old root during a
         // rotation.
@@ -43,7 +43,7 @@ impl NodeCa for Daemon {
     async fn issue_node_certificate(
         &self,
         request: Request<swarmkit::IssueNodeCertificateRequest>,
-    ) -> Result<Response<swarmkit::IssueNodeCertificateResponse>, Status> {
+    ) -> Reply<swarmkit::IssueNodeCertificateResponse> {
         let identity = request
             .extensions()
             .get::<ProvenIdentity>()
@@ -54,7 +54,7 @@ impl NodeCa for Daemon {
 
         if request.coffer_dry_run {
             let role = self.poll_limiter.run(Box::pin(manager.role_of_token(&request.token))).await;
-            let role = role.map_err(|error| admit_status(&error))?;
+            let role = role.map_err(admit_status)?;
             return Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
                 coffer_grants_manager: role == Role::Manager,
                 ..Default::default()
@@ -81,7 +81,7 @@ impl NodeCa for Daemon {
     async fn node_certificate_status(
         &self,
         request: Request<swarmkit::NodeCertificateStatusRequest>,
-    ) -> Result<Response<swarmkit::NodeCertificateStatusResponse>, Status> {
+    ) -> Reply<swarmkit::NodeCertificateStatusResponse> {
         let text = request.into_inner().node_id;
         let (_, view) = self.view().await?;
         let id = NodeId::parse(&text).ok();
@@ -98,7 +98,7 @@ impl NodeCa for Daemon {
             certificate: Some(swarmkit::Certificate {
                 role: role.into(),
                 // A stock engine only accepts a certificate that comes with its own CSR.
-                csr: node.engine.as_ref().map_or_else(Vec::new, |engine| engine.request.clone()),
+                csr: node.engine.as_ref().map_or_default(|engine| engine.request.clone()),
                 status: Some(state()),
                 certificate: node.certificate.clone().into_bytes(),
                 cn: node.id.to_string(),
@@ -135,14 +135,14 @@ async fn issue_to(
             manager.admit(Applicant { request: csr, token, availability, level, claim }).await
         }
     };
-    issued.map_err(|error| admit_status(&error))
+    issued.map_err(admit_status)
 }
 
 fn node_of(claim: &Claim) -> Result<NodeId, Status> {
     NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node certificate"))
 }
 
-pub(in crate::api) fn admit_status(error: &AdmitError) -> Status {
+pub(in crate::api) fn admit_status(error: AdmitError) -> Status {
     match error {
         AdmitError::Token => {
             ErrorReason::InvalidJoinToken.attach(Status::invalid_argument(error.to_string()))
@@ -154,7 +154,7 @@ pub(in crate::api) fn admit_status(error: &AdmitError) -> Status {
         | AdmitError::TooLate(_)
         | AdmitError::WasManager(_) => Status::failed_precondition(error.to_string()),
         AdmitError::TooOften => Status::resource_exhausted(error.to_string()),
-        AdmitError::Call(error) => errors::call_error_status(error),
+        AdmitError::Call(error) => errors::call_error_status(&error),
         AdmitError::External(error) => Status::unavailable(error.to_string()),
         AdmitError::Value(_) | AdmitError::Issue(_) => Status::internal(error.to_string()),
     }

@@ -27,8 +27,9 @@ use tonic::{Request, Response, Status};
 
 use super::assignments;
 use super::callers::caller;
-use crate::api::errors;
+use crate::api::errors::invalid;
 use crate::api::node_connection::NodePeer;
+use crate::api::{Reply, errors};
 use crate::node::Daemon;
 
 /// The load-balancing weight given to every manager. Swarm uses the same value.
@@ -36,18 +37,18 @@ const WEIGHT: i64 = 10;
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-fn session_status(error: &SessionError) -> Status {
+fn session_status(error: SessionError) -> Status {
     match error {
         SessionError::NotLeader | SessionError::TooMany(_) => {
             Status::unavailable(error.to_string())
         }
         SessionError::NotRegistered => Status::invalid_argument(error.to_string()),
-        SessionError::Call(error) => errors::call_error_status(error),
+        SessionError::Call(error) => errors::call_error_status(&error),
     }
 }
 
 fn session_id(text: &str) -> Result<ObjectId, Status> {
-    ObjectId::parse(text).map_err(|_| session_status(&SessionError::NotRegistered))
+    ObjectId::parse(text).map_err(|_| session_status(SessionError::NotRegistered))
 }
 
 fn origin<T>(request: &Request<T>) -> Option<IpAddr> {
@@ -89,7 +90,7 @@ fn parse_description(
     let engine_version = engine.engine_version;
     let description = WorkerDescription { hostname, engine_version, level, machine };
     let description = description.with_labels(engine.labels);
-    description.map_err(|error| Status::invalid_argument(error.to_string()))
+    description.map_err(invalid)
 }
 
 fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit::SessionMessage {
@@ -161,7 +162,7 @@ impl Dispatcher for Daemon {
     async fn session(
         &self,
         request: Request<swarmkit::SessionRequest>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Reply<Self::SessionStream> {
         let id = caller(&request)?;
         let origin = origin(&request);
         let mut description = request.into_inner().description;
@@ -170,7 +171,7 @@ impl Dispatcher for Daemon {
         let manager = self.manager()?;
         let description = parse_description(description, origin, &manager.announced_address())?;
         let new_session = manager.begin_session(id, description, &trust_root).await;
-        let new_session = new_session.map_err(|error| session_status(&error))?;
+        let new_session = new_session.map_err(session_status)?;
         let NewSession { session, session_info } = new_session;
         let messages =
             WatchStream::new(session_info).map(move |update| Ok(message(id, session, &update)));
@@ -180,7 +181,7 @@ impl Dispatcher for Daemon {
     async fn heartbeat(
         &self,
         request: Request<swarmkit::HeartbeatRequest>,
-    ) -> Result<Response<swarmkit::HeartbeatResponse>, Status> {
+    ) -> Reply<swarmkit::HeartbeatResponse> {
         let id = caller(&request)?;
         let origin = origin(&request);
         let heartbeat = request.into_inner();
@@ -198,7 +199,7 @@ impl Dispatcher for Daemon {
         } else {
             manager.sessions().record_heartbeat(id, session)
         };
-        result.map_err(|error| session_status(&error))?;
+        result.map_err(session_status)?;
 
         Ok(Response::new(swarmkit::HeartbeatResponse { period: Some(next_heartbeat_period()) }))
     }
@@ -206,12 +207,12 @@ impl Dispatcher for Daemon {
     async fn update_task_status(
         &self,
         request: Request<swarmkit::UpdateTaskStatusRequest>,
-    ) -> Result<Response<swarmkit::UpdateTaskStatusResponse>, Status> {
+    ) -> Reply<swarmkit::UpdateTaskStatusResponse> {
         let id = caller(&request)?;
         let request = request.into_inner();
         let session = session_id(&request.session_id)?;
         let manager = self.manager()?;
-        manager.sessions().record_heartbeat(id, session).map_err(|error| session_status(&error))?;
+        manager.sessions().record_heartbeat(id, session).map_err(session_status)?;
 
         if let Some(bytes) = request.coffer_holders {
             return update_holders(&manager, id, session, &bytes).await.map(Response::new);
@@ -226,7 +227,7 @@ impl Dispatcher for Daemon {
         let reports = assignments::reports(&manager.consensus().view().state, id, request.updates)?;
         if !reports.is_empty() {
             let permission = manager.sessions().wait_for_write_permit(id, session).await;
-            permission.map_err(|error| session_status(&error))?;
+            permission.map_err(session_status)?;
             manager.act(Action::Service(ServiceAction::ReportTasks(id, reports))).await?;
         }
         Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
@@ -235,7 +236,7 @@ impl Dispatcher for Daemon {
     async fn task_certificate(
         &self,
         request: Request<swarmkit::TaskCertificateRequest>,
-    ) -> Result<Response<swarmkit::TaskCertificateResponse>, Status> {
+    ) -> Reply<swarmkit::TaskCertificateResponse> {
         let id = caller(&request)?;
         let address = request.extensions().get::<NodePeer>().and_then(|peer| peer.address);
         let request = wire::parse_request(request.into_inner(), address)?;
@@ -246,17 +247,13 @@ impl Dispatcher for Daemon {
     async fn report_certificates(
         &self,
         request: Request<swarmkit::ReportCertificatesRequest>,
-    ) -> Result<Response<swarmkit::ReportCertificatesResponse>, Status> {
+    ) -> Reply<swarmkit::ReportCertificatesResponse> {
         let id = caller(&request)?;
         let request = request.into_inner();
         let session = session_id(&request.session_id)?;
         let reports = wire::parse_reports(request.reports)?;
         let manager = self.manager()?;
-        manager
-            .sessions()
-            .wait_for_write_permit(id, session)
-            .await
-            .map_err(|error| session_status(&error))?;
+        manager.sessions().wait_for_write_permit(id, session).await.map_err(session_status)?;
         manager.report_certificates(id, reports).await?;
         Ok(Response::new(swarmkit::ReportCertificatesResponse {}))
     }
@@ -265,13 +262,11 @@ impl Dispatcher for Daemon {
     async fn assignments(
         &self,
         request: Request<swarmkit::AssignmentsRequest>,
-    ) -> Result<Response<Self::AssignmentsStream>, Status> {
+    ) -> Reply<Self::AssignmentsStream> {
         let id = caller(&request)?;
         let session = session_id(&request.into_inner().session_id)?;
         let manager = self.manager()?;
-        let assigned = manager
-            .subscribe_to_assignments(id, session)
-            .map_err(|error| session_status(&error))?;
+        let assigned = manager.subscribe_to_assignments(id, session).map_err(session_status)?;
         let (messages, receiver) = mpsc::channel(1);
         let streamer =
             assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);
@@ -293,7 +288,7 @@ async fn update_holders(
     let changes = manager.filter_holder_report(id, report).await?;
     if changes.is_some() {
         let permission = manager.sessions().wait_for_write_permit(id, session).await;
-        permission.map_err(|error| session_status(&error))?;
+        permission.map_err(session_status)?;
     }
 
     let receipt = manager.store_holder_report(id, changes).await?;

@@ -29,7 +29,7 @@ pub(in crate::api) fn task(
     swarmkit::Task {
         spec: Some(swarmkit::TaskSpec { container, resources: options.map(container::resources) }),
         node_id: node.to_string(),
-        networks: options.map_or_else(Vec::new, container::networks),
+        networks: options.map_or_default(container::networks),
         endpoint: options.and_then(container::endpoint),
         log_driver: options.and_then(container::log_driver),
         coffer_spec: Vec::new(),
@@ -56,15 +56,15 @@ fn describe(
     };
 
     let base = swarmkit::ContainerSpec {
-        image: image.map_or_else(String::new, |image| image.reference.as_str().to_owned()),
-        command: image.map_or_else(Vec::new, |image| image.entrypoint.clone()),
+        image: image.map_or_default(|image| image.reference.as_str().to_owned()),
+        command: image.map_or_default(|image| image.entrypoint.clone()),
         args: spec.command.clone(),
         env: spec.env.clone(),
         dir: if spec.workdir.is_root() { String::new() } else { spec.workdir.as_str().to_owned() },
-        user: image.map_or_else(String::new, |image| image.user.as_str().to_owned()),
+        user: image.map_or_default(|image| image.user.as_str().to_owned()),
         stop_grace_period: Some(nanos_to_period(spec.stop.grace_ns)),
         secrets: references_for(Class::Secret),
-        hostname: spec.hostname.as_ref().map_or_else(String::new, |name| name.as_str().to_owned()),
+        hostname: spec.hostname.as_ref().map_or_default(|name| name.as_str().to_owned()),
         // If this is unset, the engine uses the image's health check.
         healthcheck: match &spec.health {
             None if image.is_some_and(|image| image.options.has_no_health_check) => {

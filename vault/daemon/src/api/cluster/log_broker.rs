@@ -15,6 +15,7 @@ use futures_util::{Stream, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::callers::caller;
+use crate::api::Reply;
 use crate::node::Daemon;
 
 /// The maximum size of a log line, which matches the limit on Coffer's own nodes.
@@ -66,7 +67,7 @@ impl LogBroker for Daemon {
     async fn listen_subscriptions(
         &self,
         request: Request<swarmkit::ListenSubscriptionsRequest>,
-    ) -> Result<Response<Self::ListenSubscriptionsStream>, Status> {
+    ) -> Reply<Self::ListenSubscriptionsStream> {
         // A follower handles a connection locally if it cannot forward it. Only the leader receives
         // log queries for workers, so reject the call to make the worker reconnect.
         if !self.manager()?.consensus().raft_status().is_leader {
@@ -83,7 +84,7 @@ impl LogBroker for Daemon {
     async fn publish_logs(
         &self,
         request: Request<Streaming<swarmkit::PublishLogsMessage>>,
-    ) -> Result<Response<swarmkit::PublishLogsResponse>, Status> {
+    ) -> Reply<swarmkit::PublishLogsResponse> {
         let node = caller(&request)?;
         let mut messages = request.into_inner();
         let unknown = || Status::not_found("no such log subscription");

@@ -23,15 +23,13 @@ use tonic::{Request, Response, Status, Streaming};
 use super::callers::{claim_of, manager_record, member};
 use super::{audit, ca, reports};
 use crate::api::admission::ResponseStream;
-use crate::api::attach;
+use crate::api::errors::invalid;
 use crate::api::operator::logs;
+use crate::api::{Reply, attach};
 use crate::node::Daemon;
 
 impl Managers for Daemon {
-    async fn admit(
-        &self,
-        request: Request<v1::AdmitRequest>,
-    ) -> Result<Response<v1::AdmitResponse>, Status> {
+    async fn admit(&self, request: Request<v1::AdmitRequest>) -> Reply<v1::AdmitResponse> {
         let (manager, view) = self.view().await?;
         let node = manager_record(claim_of(&request).as_ref(), &view.state)?;
         let description = parse_description(request.get_ref())?;
@@ -59,7 +57,7 @@ impl Managers for Daemon {
             membership: Some(encode_members(&view.members())),
             keys: encode_data_keys(&keys),
             lock_version: lock.as_ref().map_or(0, |lock| lock.version),
-            unlock_key: lock.map_or_else(Vec::new, |lock| lock.key.expose().to_vec()),
+            unlock_key: lock.map_or_default(|lock| lock.key.expose().to_vec()),
         }))
     }
 
@@ -68,7 +66,7 @@ impl Managers for Daemon {
     async fn list(
         &self,
         request: Request<v1::ListManagersRequest>,
-    ) -> Result<Response<v1::ListManagersResponse>, Status> {
+    ) -> Reply<v1::ListManagersResponse> {
         // The key is enough, because a node needs this list to renew an expired certificate.
         let unknown = || Status::permission_denied("this node's key is not recognized");
         let Some(ProvenIdentity::Node(claim) | ProvenIdentity::Key(claim)) =
@@ -88,10 +86,7 @@ impl Managers for Daemon {
         Ok(Response::new(v1::ListManagersResponse { rollovers, managers }))
     }
 
-    async fn keyring(
-        &self,
-        request: Request<v1::KeyringRequest>,
-    ) -> Result<Response<v1::KeyringResponse>, Status> {
+    async fn keyring(&self, request: Request<v1::KeyringRequest>) -> Reply<v1::KeyringResponse> {
         // Read the keys before the linearizable read, because a lagging manager may already have a
         // key that was created after the caller's removal.
         let keys = self.manager()?.keys().export();
@@ -104,26 +99,20 @@ impl Managers for Daemon {
     async fn renew(
         &self,
         request: Request<v1::RenewManagerRequest>,
-    ) -> Result<Response<v1::RenewManagerResponse>, Status> {
+    ) -> Reply<v1::RenewManagerResponse> {
         let (manager, view) = self.view().await?;
         let id = member(&request, &manager, &view.state)?;
         let v1::RenewManagerRequest { request, key_in_use } = request.into_inner();
         let renewed = manager.renew(id, parse_pin(&key_in_use)?, &request).await;
-        renewed.map_err(|error| ca::admit_status(&error))?;
+        renewed.map_err(ca::admit_status)?;
         Ok(Response::new(v1::RenewManagerResponse {}))
     }
 
-    async fn report(
-        &self,
-        _request: Request<v1::ReportRequest>,
-    ) -> Result<Response<v1::ReportResponse>, Status> {
+    async fn report(&self, _request: Request<v1::ReportRequest>) -> Reply<v1::ReportResponse> {
         Ok(Response::new(reports::report(&*self.manager()?)))
     }
 
-    async fn read_audit(
-        &self,
-        request: Request<v1::AuditPageRequest>,
-    ) -> Result<Response<v1::AuditPage>, Status> {
+    async fn read_audit(&self, request: Request<v1::AuditPageRequest>) -> Reply<v1::AuditPage> {
         let manager = self.manager()?;
         Ok(Response::new(self.audit_page(&manager, request.into_inner()).await?))
     }
@@ -131,7 +120,7 @@ impl Managers for Daemon {
     async fn check_audit(
         &self,
         request: Request<v1::CheckAuditRequest>,
-    ) -> Result<Response<v1::CheckAuditResponse>, Status> {
+    ) -> Reply<v1::CheckAuditResponse> {
         let manager = self.manager()?;
         Ok(Response::new(audit::check(manager, request.into_inner().numbers).await?))
     }
@@ -139,7 +128,7 @@ impl Managers for Daemon {
     async fn publish_audit(
         &self,
         _request: Request<v1::PublishAuditRequest>,
-    ) -> Result<Response<v1::PublishAuditResponse>, Status> {
+    ) -> Reply<v1::PublishAuditResponse> {
         let published = self.manager()?.publish_audit().await;
         published.map_err(|error| Status::unavailable(coffer_os::error_chain::chain(&error)))?;
         Ok(Response::new(v1::PublishAuditResponse {}))
@@ -148,7 +137,7 @@ impl Managers for Daemon {
     async fn restart_ttl(
         &self,
         request: Request<v1::RestartTtlRequest>,
-    ) -> Result<Response<v1::RestartTtlResponse>, Status> {
+    ) -> Reply<v1::RestartTtlResponse> {
         let v1::RestartTtlRequest { serial, id, status } = request.into_inner();
         let parsed = ObjectId::parse(&serial).ok().zip(Health::parse(&status));
         let (serial, status) = parsed.ok_or_else(|| Status::invalid_argument("invalid check"))?;
@@ -158,10 +147,7 @@ impl Managers for Daemon {
 
     type LogsStream = logs::Chunks;
 
-    async fn logs(
-        &self,
-        request: Request<v1::LogsRequest>,
-    ) -> Result<Response<Self::LogsStream>, Status> {
+    async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<Self::LogsStream> {
         let (manager, view) = self.view().await?;
         let peer = member(&request, &manager, &view.state)?;
         let request = request.into_inner();
@@ -180,14 +166,11 @@ impl Managers for Daemon {
     async fn attach(
         &self,
         request: Request<Streaming<v1::AttachInput>>,
-    ) -> Result<Response<Self::AttachStream>, Status> {
+    ) -> Reply<Self::AttachStream> {
         attach::serve_manager(self, request.into_inner()).await
     }
 
-    async fn hello(
-        &self,
-        _request: Request<v1::HelloRequest>,
-    ) -> Result<Response<v1::HelloResponse>, Status> {
+    async fn hello(&self, _request: Request<v1::HelloRequest>) -> Reply<v1::HelloResponse> {
         let manager = self.manager()?;
         let fitness = manager.fitness();
         Ok(Response::new(v1::HelloResponse {
@@ -209,8 +192,7 @@ fn parse_pin(bytes: &[u8]) -> Result<KeyPin, Status> {
 }
 
 fn parse_description(request: &v1::AdmitRequest) -> Result<ManagerDescription, Status> {
-    let addr = coffer_os::address::parse(&request.addr, 0)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let addr = coffer_os::address::parse(&request.addr, 0).map_err(invalid)?;
     if [&request.hostname, &request.engine_version].into_iter().any(|text| !is_one_word(text)) {
         return Err(Status::invalid_argument(format!(
             "the hostname and version must be 1 to {HOST_BYTES_MAX} bytes of printable ASCII"

@@ -20,13 +20,12 @@ use coffer_raft::{decode_tip, encode_tip};
 use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Response, Status};
 
+use crate::api::Reply;
+use crate::api::errors::invalid;
 use crate::node::Daemon;
 
 impl Peers for Daemon {
-    async fn probe(
-        &self,
-        request: Request<v1::ProbeRequest>,
-    ) -> Result<Response<v1::ProbeResponse>, Status> {
+    async fn probe(&self, request: Request<v1::ProbeRequest>) -> Reply<v1::ProbeResponse> {
         let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
         let manager = self.manager()?;
@@ -37,7 +36,7 @@ impl Peers for Daemon {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
         let tip = request.tip.take().map(decode_tip).transpose();
-        let tip = tip.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let tip = tip.map_err(invalid)?;
 
         let view = manager.consensus().view();
         let members = request.members.iter().take(MANAGERS_LISTED_MAX);

@@ -6,7 +6,7 @@ use coffer_proto::swarmkit;
 use coffer_service_spec::message::encode_task_bytes;
 
 pub(in crate::api) fn wire_id(key: ValueKey) -> String {
-    let field = key.field.map_or_else(String::new, |field| format!(".f{}", field.0));
+    let field = key.field.map_or_default(|field| format!(".f{}", field.0));
     format!("{}.v{}{field}", key.object, key.version)
 }
 
@@ -19,12 +19,12 @@ pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
     let facts = task.facts.as_deref();
     swarmkit::Task {
         id: id.to_string(),
-        service_id: facts.map_or_else(String::new, |facts| facts.service.to_string()),
+        service_id: facts.map_or_default(|facts| facts.service.to_string()),
         slot: facts.map_or(0, |facts| facts.slot),
         service_annotations: facts.map(to_annotations),
         status: Some(status),
         desired_state: task.desired.number(),
-        coffer_spec: task.spec.as_deref().map_or_else(Vec::new, encode_task_bytes),
+        coffer_spec: task.spec.as_deref().map_or_default(encode_task_bytes),
         coffer_versions: task.versions.iter().map(|version| version.unwrap_or(0)).collect(),
         coffer_seen: task.seen,
         coffer_changed_at: task.changed_at.nanos(),
@@ -38,7 +38,7 @@ pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
             from_backup: volume.from_backup,
             removed_paths: volume.removed_paths,
         }),
-        coffer_team: facts.map_or_else(String::new, |facts| facts.team.clone()),
+        coffer_team: facts.map_or_default(|facts| facts.team.clone()),
         ..Default::default()
     }
 }

@@ -1,7 +1,8 @@
 //! The `Access` service: identities, permissions and logins.
 
 use coffer_core::access::{
-    Binding, IdentityChange, Kind, Permissions, PolicyChange, RequiredPermission, Role, Verb,
+    Binding, IdentityChange, Kind, Permissions, Policy, PolicyChange, RequiredPermission, Role,
+    Verb,
 };
 use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use coffer_core::name::{Folded, Named};
@@ -9,6 +10,7 @@ use coffer_core::number::saturate;
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Actor};
 use coffer_core::state::table::Table;
+use coffer_core::time::Timestamp;
 use coffer_core::token_bucket::Rate;
 use coffer_manager::RequestContext;
 use coffer_os::entropy;
@@ -22,7 +24,8 @@ use super::identities::{
     new_identity_change, parse_required_permission,
 };
 use super::{login, trust};
-use crate::api::convert::{self, nanos, request_context};
+use crate::api::Reply;
+use crate::api::convert::{self, nanos, non_empty, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
@@ -31,7 +34,7 @@ const GRANTERS_SHOWN: usize = 5;
 /// The maximum number of permission holders in one response.
 const HOLDERS_MAX: usize = IDENTITIES_MAX / 2;
 
-type AccessChangeResult = Result<Response<v1::AccessChanged>, Status>;
+type AccessChangeResult = Reply<v1::AccessChanged>;
 
 impl Daemon {
     async fn change_access(
@@ -48,32 +51,26 @@ impl Access for Daemon {
     async fn challenge(
         &self,
         request: Request<v1::ChallengeRequest>,
-    ) -> Result<Response<v1::ChallengeResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::ChallengeResponse> {
+        let context = request_context(&request);
         let manager = self.manager()?;
         Box::pin(login::begin(&manager, &context, request.into_inner())).await.map(Response::new)
     }
 
-    async fn login(
-        &self,
-        request: Request<v1::LoginRequest>,
-    ) -> Result<Response<v1::LoginResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn login(&self, request: Request<v1::LoginRequest>) -> Reply<v1::LoginResponse> {
+        let context = request_context(&request);
         let manager = self.manager()?;
         login::log_in(&manager, context, request.into_inner()).await.map(Response::new)
     }
 
     async fn logout(&self, request: Request<v1::LogoutRequest>) -> AccessChangeResult {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let key = login::caller_key(&context)?;
         self.change_access(context, PolicyChange::Logout(key)).await
     }
 
-    async fn who_am_i(
-        &self,
-        request: Request<v1::WhoAmIRequest>,
-    ) -> Result<Response<v1::WhoAmIResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
+        let context = request_context(&request);
         let (manager, view, _) = self.view_for(&request).await?;
         let permissions = manager.permissions(&view.state, &context);
         let identity = permissions.identity();
@@ -85,16 +82,15 @@ impl Access for Daemon {
             limits.push(v1::RateLimit { operation, remaining, burst, every_secs });
         }
 
+        // The first of an identity's names is its own, and the others are its groups.
+        let groups = permissions.names().skip(usize::from(identity.is_some()));
+        let actor = context.actor.unwrap_or(Actor::CLUSTER);
         Ok(Response::new(v1::WhoAmIResponse {
-            identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
-            login: describe_login(
-                &view.state,
-                &permissions,
-                &context.actor.unwrap_or(Actor::CLUSTER),
-            ),
+            identity: identity.map_or_default(|identity| identity.name.to_string()),
+            login: describe_login(&view.state, &permissions, &actor),
             is_root: permissions.is_root(),
             is_suspended: identity.is_some_and(|identity| identity.is_suspended),
-            groups: permissions.names().skip(identity.iter().len()).map(str::to_owned).collect(),
+            groups: groups.map(str::to_owned).collect(),
             bindings: permissions.bindings().map(encode_binding).collect(),
             session_until: permissions.session().map_or(0, |session| nanos(session.until)),
             identity_until: identity.map_or(0, |identity| expiry_to_nanos(identity.until)),
@@ -105,11 +101,8 @@ impl Access for Daemon {
         }))
     }
 
-    async fn can_i(
-        &self,
-        request: Request<v1::CanIRequest>,
-    ) -> Result<Response<v1::CanIResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn can_i(&self, request: Request<v1::CanIRequest>) -> Reply<v1::CanIResponse> {
+        let context = request_context(&request);
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CanIRequest { verb, kind, name, identity } = request.into_inner();
         let required = parse_required_permission(&verb, &kind, &name)?;
@@ -117,7 +110,8 @@ impl Access for Daemon {
         let policy = view.state.policy();
         let now = manager.now();
         let caller_permissions = manager.permissions(&view.state, &context);
-        let permissions = if identity.is_empty() {
+        let is_about_caller = identity.is_empty();
+        let permissions = if is_about_caller {
             caller_permissions.clone()
         } else {
             caller_permissions.require(&permission_to_query(&required)).or_status()?;
@@ -128,12 +122,15 @@ impl Access for Daemon {
         let allowed = permissions.require(&required).is_ok();
         let mut response = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
-            response.binding = match permissions.binding_for(&required) {
-                binding if identity.is_empty() => binding.map(encode_binding),
-                binding => binding.map(|binding| visible_binding(&caller_permissions, binding)),
+            let binding = permissions.binding_for(&required);
+            response.binding = if is_about_caller {
+                binding.map(encode_binding)
+            } else {
+                binding.map(|binding| visible_binding(&caller_permissions, binding))
             };
             response.services = caller_permissions.services_changed_by(&view.state, &required);
         } else {
+            // Say which roles would help, and who can grant them.
             response.roles =
                 Role::allowing(required.verb, required.kind).map(|role| role.to_string()).collect();
             let granters = policy.granters(&required, now, GRANTERS_SHOWN);
@@ -142,10 +139,7 @@ impl Access for Daemon {
         Ok(Response::new(response))
     }
 
-    async fn who(
-        &self,
-        request: Request<v1::WhoRequest>,
-    ) -> Result<Response<v1::WhoResponse>, Status> {
+    async fn who(&self, request: Request<v1::WhoRequest>) -> Reply<v1::WhoResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::WhoRequest { verb, kind, name } = request.into_inner();
         let required = parse_required_permission(&verb, &kind, &name)?;
@@ -167,15 +161,12 @@ impl Access for Daemon {
         }))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListAccessRequest>,
-    ) -> Result<Response<v1::ListAccessResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListAccessRequest>) -> Reply<v1::ListAccessResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         // Do not convert the cursor to lowercase, because the names of an OIDC provider's groups
         // are case-sensitive.
         let after = &request.get_ref().after;
-        let (_, limit) = convert::page(request.get_ref().limit, "");
+        let limit = convert::page_size(request.get_ref().limit);
         let state = &view.state;
         let now = manager.now();
         let mut page = convert::Page::new(limit);
@@ -189,11 +180,8 @@ impl Access for Daemon {
         Ok(Response::new(v1::ListAccessResponse { identities, next, index: state.index() }))
     }
 
-    async fn grant(
-        &self,
-        request: Request<v1::GrantRequest>,
-    ) -> Result<Response<v1::GrantResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn grant(&self, request: Request<v1::GrantRequest>) -> Reply<v1::GrantResponse> {
+        let context = request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::GrantRequest { binding, dry_run } = request.into_inner();
         let binding = decode_binding(binding)?;
@@ -201,14 +189,13 @@ impl Access for Daemon {
 
         let change = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
-            state
-                .authorize(&permissions, &Action::Access(change.clone()), manager.now())
-                .or_status()?;
-            state.policy().with_change(&change, manager.now()).map(|_| state.index()).or_status()?
+            preview_change(state, &permissions, &change, manager.now())?;
+            state.index()
         } else {
             manager.act_for(context, Action::Access(change)).await?.index
         };
 
+        // `state` is from before the grant, so it still has the expiry time that was replaced.
         let mut bindings = state.policy().bindings_of(binding.identity.as_str()).iter();
         let replaced = bindings.find(|existing| {
             existing.eq_ignoring_expiry(&binding) && manager.now() < existing.until
@@ -232,19 +219,13 @@ impl Access for Daemon {
     }
 
     async fn revoke(&self, request: Request<v1::RevokeRequest>) -> AccessChangeResult {
-        let context = request_context(&request, &[])?;
-        self.change_access(
-            context,
-            PolicyChange::Revoke(decode_binding(request.into_inner().binding)?),
-        )
-        .await
+        let context = request_context(&request);
+        let binding = decode_binding(request.into_inner().binding)?;
+        self.change_access(context, PolicyChange::Revoke(binding)).await
     }
 
-    async fn invite(
-        &self,
-        request: Request<v1::InviteRequest>,
-    ) -> Result<Response<v1::InviteResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn invite(&self, request: Request<v1::InviteRequest>) -> Reply<v1::InviteResponse> {
+        let context = request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::InviteRequest { name, role, names, until, addr } = request.into_inner();
 
@@ -272,40 +253,32 @@ impl Access for Daemon {
         &self,
         request: Request<v1::UpdateIdentityRequest>,
     ) -> AccessChangeResult {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let (_, view, _) = self.view_for(&request).await?;
-        let v1::UpdateIdentityRequest {
-            name,
-            suspended,
-            until,
-            add_user,
-            remove_login,
-            remove_token,
-            keep_acme_keys,
-        } = request.into_inner();
+        let request = request.into_inner();
 
-        let unchanged = new_identity_change(&name)?;
-        let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
-        let change = IdentityChange {
-            is_suspended: suspended,
-            keeps_acme_keys: keep_acme_keys,
-            until: until.map(expiry_from_nanos),
-            add_login: non_empty(add_user)
-                .map(|user| identities::parse_local_user(&view.state, &user))
-                .transpose()?,
-            remove_login: non_empty(remove_login)
-                .map(|login| identities::parse_login(&view.state, &login))
-                .transpose()?,
-            remove_token: non_empty(remove_token)
-                .map(|id| identities::find_token_digest(&view.state, &unchanged.name, &id)),
-            ..unchanged
+        let mut change = IdentityChange {
+            is_suspended: request.suspended,
+            keeps_acme_keys: request.keep_acme_keys,
+            until: request.until.map(expiry_from_nanos),
+            ..new_identity_change(&request.name)?
         };
+        if let Some(user) = non_empty(&request.add_user) {
+            change.add_login = Some(identities::parse_local_user(&view.state, user)?);
+        }
+        if let Some(login) = non_empty(&request.remove_login) {
+            change.remove_login = Some(identities::parse_login(&view.state, login)?);
+        }
+        if let Some(id) = non_empty(&request.remove_token) {
+            change.remove_token =
+                Some(identities::find_token_digest(&view.state, &change.name, id));
+        }
 
         self.change_access(context, PolicyChange::Identity(Box::new(change))).await
     }
 
     async fn update_group(&self, request: Request<v1::UpdateGroupRequest>) -> AccessChangeResult {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let v1::UpdateGroupRequest { name, add, remove } = request.into_inner();
         let add = identities::members_from(&add)?;
         let remove = identities::members_from(&remove)?;
@@ -314,22 +287,22 @@ impl Access for Daemon {
     }
 
     async fn remove(&self, request: Request<v1::RemoveIdentityRequest>) -> AccessChangeResult {
-        let context = request_context(&request, &[])?;
-        self.change_access(context, PolicyChange::Remove(name_from(&request.into_inner().name)?))
-            .await
+        let context = request_context(&request);
+        let name = name_from(&request.get_ref().name)?;
+        self.change_access(context, PolicyChange::Remove(name)).await
     }
 
     async fn add_login(
         &self,
         request: Request<v1::AddLoginRequest>,
-    ) -> Result<Response<v1::AddLoginResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::AddLoginResponse> {
+        let context = request_context(&request);
         let manager = self.manager()?;
         Box::pin(trust::add_login(&manager, context, request.into_inner())).await.map(Response::new)
     }
 
     async fn set_issuer(&self, request: Request<v1::SetIssuerRequest>) -> AccessChangeResult {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let manager = self.manager()?;
         let issuer = trust::decode_issuer(request.get_ref())?;
         let index = Box::pin(manager.set_issuer(context, issuer)).await?;
@@ -339,7 +312,7 @@ impl Access for Daemon {
     async fn list_issuers(
         &self,
         request: Request<v1::ListIssuersRequest>,
-    ) -> Result<Response<v1::ListIssuersResponse>, Status> {
+    ) -> Reply<v1::ListIssuersResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         permissions.require(&RequiredPermission::on_all(Verb::See, Kind::Access)).or_status()?;
         Ok(Response::new(v1::ListIssuersResponse {
@@ -348,7 +321,7 @@ impl Access for Daemon {
     }
 
     async fn remove_issuer(&self, request: Request<v1::RemoveIssuerRequest>) -> AccessChangeResult {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let v1::RemoveIssuerRequest { name, force } = request.into_inner();
         let name = identities::issuer_name_from(&name)?;
         self.change_access(context, PolicyChange::RemoveIssuer { name, force }).await
@@ -357,8 +330,8 @@ impl Access for Daemon {
     async fn login_line(
         &self,
         request: Request<v1::LoginLineRequest>,
-    ) -> Result<Response<v1::LoginLineResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::LoginLineResponse> {
+        let context = request_context(&request);
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::LoginLineRequest { addr, rotate } = request.into_inner();
         let addr = login::resolve_login_addr(&manager, &view.state, &addr)?;
@@ -369,6 +342,17 @@ impl Access for Daemon {
             line: login::build_login_line(&manager, addr, None).await?,
         }))
     }
+}
+
+/// Checks that the caller may make a change, and returns the policy that would result from it.
+pub(super) fn preview_change(
+    state: &State,
+    permissions: &Permissions,
+    change: &PolicyChange,
+    now: Timestamp,
+) -> Result<Policy, Status> {
+    state.authorize(permissions, &Action::Access(change.clone()), now).or_status()?;
+    state.policy().with_change(change, now).or_status()
 }
 
 /// Returns the permission required to ask who else has `required`.

@@ -9,6 +9,7 @@ use coffer_proto::v1::acme_keys_server::AcmeKeys;
 use tonic::{Request, Response, Status};
 
 use super::login::resolve_login_addr;
+use crate::api::Reply;
 use crate::api::convert::request_context;
 use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
@@ -20,8 +21,8 @@ impl AcmeKeys for Daemon {
     async fn create(
         &self,
         request: Request<v1::CreateAcmeKeyRequest>,
-    ) -> Result<Response<v1::CreateAcmeKeyResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::CreateAcmeKeyResponse> {
+        let context = request_context(&request);
         let manager = self.manager()?;
         let v1::CreateAcmeKeyRequest { profile, service, dns, ip, uses, ttl_secs } =
             request.into_inner();
@@ -38,14 +39,16 @@ impl AcmeKeys for Daemon {
     async fn list(
         &self,
         request: Request<v1::ListAcmeKeysRequest>,
-    ) -> Result<Response<v1::ListAcmeKeysResponse>, Status> {
+    ) -> Reply<v1::ListAcmeKeysResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
-        let keys = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
+        // The cursor is empty on the first page.
+        let after = ObjectId::parse(&request.get_ref().after).ok();
+        let keys = view.state.acme().keys_after(after);
         let visible = keys.filter(|key| permissions.may(Verb::See, Kind::Cert, key.spec.scope()));
         let may_see_credentials = permissions.may(Verb::See, Kind::Access, "*");
         let now = self.manager()?.wall_time();
 
-        let keys = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
+        let messages = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
             id: key.id.to_string(),
             profile: key.spec.profile.clone(),
             service: key.spec.service.clone().unwrap_or_default(),
@@ -62,20 +65,20 @@ impl AcmeKeys for Daemon {
             status: view.state.acme_key_status(key, now).to_wire(),
         });
 
-        Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))
+        Ok(Response::new(v1::ListAcmeKeysResponse { keys: messages.collect() }))
     }
 
     async fn remove(
         &self,
         request: Request<v1::RemoveAcmeKeyRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    ) -> Reply<v1::ChangeResponse> {
         self.change_acme_key(&request, &request.get_ref().id, AcmeAction::RemoveKey).await
     }
 
     async fn resume(
         &self,
         request: Request<v1::ResumeAcmeKeyRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    ) -> Reply<v1::ChangeResponse> {
         self.change_acme_key(&request, &request.get_ref().id, AcmeAction::ResumeKey).await
     }
 }
@@ -86,8 +89,8 @@ impl Daemon {
         request: &Request<T>,
         id: &str,
         action: fn(ObjectId) -> AcmeAction,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = request_context(request, &[])?;
+    ) -> Reply<v1::ChangeResponse> {
+        let context = request_context(request);
         let (manager, view, permissions) = self.view_for(request).await?;
         let key = ObjectId::parse(id).ok().and_then(|id| view.state.acme().key(id));
         let key = key

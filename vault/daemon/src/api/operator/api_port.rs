@@ -15,8 +15,8 @@ use coffer_proto::v1;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::identities::invalid;
 use crate::api::convert::HIDDEN;
+use crate::api::errors::invalid;
 use crate::api::remote::secret_pair;
 
 /// How long to wait for the managers to apply the newest settings.
@@ -68,19 +68,7 @@ pub(super) async fn describe(
     context: &RequestContext,
 ) -> Result<v1::ApiPortResponse, Status> {
     let revision = manager.read().await?.state.api_revision();
-    let deadline = Instant::now() + APPLY_TIMEOUT;
-
-    let is_behind = |listener: &v1::ApiListener| listener.revision < revision;
-    let mut managers = fetch_listeners(manager).await;
-    while managers.iter().filter_map(|member| member.listener.as_ref()).any(is_behind)
-        && Instant::now() < deadline
-    {
-        sleep(POLL_INTERVAL).await;
-        managers = fetch_listeners(manager).await;
-    }
-    for member in &mut managers {
-        member.listener.take_if(|listener| is_behind(listener));
-    }
+    let managers = wait_for_listeners(manager, revision).await;
 
     let state = manager.read().await?.state;
     let api = state.cluster().map_or_default(|cluster| cluster.settings.api.clone());
@@ -116,6 +104,27 @@ fn secret_names(
     Some(v1::ApiPortSecrets { chain, key })
 }
 
+/// Waits for the managers to apply this revision of the settings. Those that have not done so by
+/// the timeout are returned without a listener.
+async fn wait_for_listeners(manager: &Manager, revision: u64) -> Vec<v1::ApiPortManager> {
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    loop {
+        let mut managers = fetch_listeners(manager).await;
+        let mut is_applied = true;
+        for member in &mut managers {
+            if member.listener.as_ref().is_some_and(|listener| listener.revision < revision) {
+                member.listener = None;
+                is_applied = false;
+            }
+        }
+
+        if is_applied || Instant::now() >= deadline {
+            return managers;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 async fn fetch_listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
     let reports = manager.reports().get(manager).await;
     let state = manager.consensus().view().state;
@@ -141,7 +150,7 @@ pub(in crate::api) fn local_listener(manager: &Manager, state: &State) -> v1::Ap
         Some(port) => format!("https://{}", port.invitation_addr(node_addr)),
         None => String::new(),
     };
-    let (addr, url) = status.port.map_or_else(Default::default, |port| {
+    let (addr, url) = status.port.map_or_default(|port| {
         (port.addr.to_string(), format!("https://{}", port.invitation_addr(node_addr)))
     });
     let problem =

@@ -7,6 +7,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
+use crate::api::errors::internal;
+
 /// The permit shared by callers other than root. Root needs none, so others cannot block it.
 static NON_ROOT_SCANS: Semaphore = Semaphore::const_new(1);
 
@@ -46,7 +48,7 @@ async fn scan_with_permit<T: Send + 'static>(
         let _permit = permit;
         read(&|| weak_caller.strong_count() > 0)
     });
-    let result = task.await.map_err(|error| Status::internal(error.to_string()));
+    let result = task.await.map_err(internal);
     drop(caller);
     result
 }

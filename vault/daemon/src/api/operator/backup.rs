@@ -2,7 +2,6 @@
 //! decryption run on separate threads, because scrypt and large states are slow.
 
 use std::io::{self, BufWriter, Read, Write};
-use std::pin::Pin;
 use std::time::Duration;
 
 use coffer_core::cluster::backups::{BackupChange, ScheduleChange};
@@ -13,10 +12,9 @@ use coffer_core::limits::{
 use coffer_core::name::SecretName;
 use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
-use coffer_manager::recovery::backup::{self, Key, Lock};
+use coffer_manager::recovery::backup::{self, Contents, Key, Lock};
 use coffer_proto::v1;
 use coffer_proto::v1::backup_server::Backup;
-use futures_util::Stream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -25,9 +23,11 @@ use tonic::{Request, Response, Status, Streaming};
 use zeroize::Zeroizing;
 
 use super::cluster::{pending_key, would_change};
+use crate::api::admission::ResponseStream;
 use crate::api::convert::{self, request_context};
-use crate::api::errors;
+use crate::api::errors::{internal, invalid};
 use crate::api::request_error::RequestError;
+use crate::api::{Reply, errors};
 use crate::node::{Daemon, InitError};
 
 /// The number of chunks buffered between the socket and the thread that encrypts or decrypts.
@@ -55,23 +55,20 @@ fn acquire_permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static
 }
 
 impl Backup for Daemon {
-    type SaveStream = Pin<Box<dyn Stream<Item = Result<v1::SaveBackupResponse, Status>> + Send>>;
+    type SaveStream = ResponseStream<v1::SaveBackupResponse>;
 
-    async fn save(
-        &self,
-        request: Request<v1::SaveBackupRequest>,
-    ) -> Result<Response<Self::SaveStream>, Status> {
+    async fn save(&self, request: Request<v1::SaveBackupRequest>) -> Reply<Self::SaveStream> {
         let v1::SaveBackupRequest { recipients, passphrase, stale } = request.into_inner();
         let passphrase = Zeroizing::new(passphrase);
-        let lock = Lock::new(&recipients, &passphrase);
-        let lock = lock.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let lock = Lock::new(&recipients, &passphrase).map_err(invalid)?;
 
         let permit = acquire_permit(&ROOT_PERMITS)?;
         let manager = self.manager()?;
-        let saved = backup::save(&manager, stale).await;
-        let (header, view, keyring) = saved.map_err(|error| errors::save_status(&error))?;
+        let (header, view, keyring) =
+            backup::save(&manager, stale).await.map_err(errors::save_status)?;
 
         let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
+        // The header goes ahead of the file, in a message of its own.
         let first = v1::SaveBackupResponse { header: Some(header.into()), data: Vec::new() };
         sender
             .try_send(Ok(first))
@@ -94,20 +91,17 @@ impl Backup for Daemon {
     async fn restore(
         &self,
         request: Request<Streaming<v1::BackupPiece>>,
-    ) -> Result<Response<v1::RestoreBackupResponse>, Status> {
+    ) -> Reply<v1::RestoreBackupResponse> {
         if self.manager().is_ok() {
-            return Err(errors::init_status(&InitError::Exists));
+            return Err(errors::init_status(InitError::Exists));
         }
         let is_owner = convert::is_owner(&request);
-        let (contents, options) = read_upload(request, |file, key| {
-            backup::open(file, key).map_err(|error| errors::backup_status(&error))
-        })
-        .await?;
+        let (contents, options) = open_upload(request).await?;
 
         let volumes = self.volumes_to_enable(options.volumes, is_owner)?;
         let restored =
             Box::pin(self.restore(contents, &options.advertise_addr, &options.replaces)).await;
-        let restored = restored.map_err(|error| errors::init_status(&error))?;
+        let restored = restored.map_err(errors::init_status)?;
         super::cluster::enable(volumes);
 
         Ok(Response::new(v1::RestoreBackupResponse {
@@ -121,11 +115,12 @@ impl Backup for Daemon {
     async fn finish_restore(
         &self,
         request: Request<v1::FinishRestoreRequest>,
-    ) -> Result<Response<v1::FinishRestoreResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::FinishRestoreResponse> {
+        let context = request_context(&request);
         let (manager, view) = self.view().await?;
         let restore = view.state.last_restore();
-        if restore.epoch == 0 {
+        let was_restored = restore.epoch > 0;
+        if !was_restored {
             return Err(Status::failed_precondition("this cluster was not restored from a backup"));
         }
 
@@ -136,6 +131,7 @@ impl Backup for Daemon {
             manager.act_for(context, RestoreChange::AcceptVersions.into()).await?;
         }
 
+        // Report what was pending before these changes.
         let dormant = restore.dormant_nodes().map(|node| v1::DormantNode {
             id: node.id.to_string(),
             hostname: node.hostname.clone(),
@@ -152,12 +148,9 @@ impl Backup for Daemon {
     async fn restore_secrets(
         &self,
         request: Request<Streaming<v1::BackupPiece>>,
-    ) -> Result<Response<v1::RestoreSecretsResponse>, Status> {
-        let context = request_context(&request, &[])?;
-        let (contents, RestoreOptions { only, .. }) = read_upload(request, |file, key| {
-            backup::open(file, key).map_err(|error| errors::backup_status(&error))
-        })
-        .await?;
+    ) -> Reply<v1::RestoreSecretsResponse> {
+        let context = request_context(&request);
+        let (contents, RestoreOptions { only, .. }) = open_upload(request).await?;
         if only.len() > BATCH_MAX {
             return Err(RequestError::Batch { count: only.len() }.into());
         }
@@ -174,89 +167,89 @@ impl Backup for Daemon {
     async fn schedule(
         &self,
         request: Request<v1::ScheduleBackupsRequest>,
-    ) -> Result<Response<v1::ScheduleBackupsResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::ScheduleBackupsResponse> {
+        let context = request_context(&request);
         let (manager, view) = self.view().await?;
-        let before = view.state.cluster().and_then(|cluster| cluster.backups.schedule.clone());
+        let backups = view.state.cluster().map(|cluster| &cluster.backups);
         let v1::ScheduleBackupsRequest { every_secs, keep, recipients, dir, dry_run } =
             request.into_inner();
 
-        let is_paused = view.state.cluster().is_some_and(|cluster| cluster.backups.is_paused);
-        if is_paused && every_secs.is_none() {
+        if backups.is_some_and(|backups| backups.is_paused) && every_secs.is_none() {
             return Err(Status::failed_precondition(
                 "the schedule came from a backup, and is paused. To change and confirm it, add --backup-every",
             ));
         }
 
-        let schedule = ScheduleChange { every_secs, keep, recipients, dir }.apply_to(before);
-        let schedule = schedule.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let previous = backups.and_then(|backups| backups.schedule.clone());
+        let change = ScheduleChange { every_secs, keep, recipients, dir };
+        let schedule = change.apply_to(previous).map_err(invalid)?;
         if let Some(schedule) = &schedule {
-            let lock = Lock::new(&schedule.recipients, &Zeroizing::new(Vec::new()));
-            lock.map_err(|error| Status::invalid_argument(error.to_string()))?;
+            // Reject invalid recipients now, and not when the first backup is due.
+            Lock::new(&schedule.recipients, &Zeroizing::new(Vec::new())).map_err(invalid)?;
         }
+
         if dry_run {
             return would_change(&manager, &context, Some("schedule backups")).await;
         }
-        let index = manager
-            .act_for(context, Action::Cluster(ClusterAction::Backup(BackupChange::Set(schedule))))
-            .await?
-            .index;
+        let action = Action::Cluster(ClusterAction::Backup(BackupChange::Set(schedule)));
+        let index = manager.act_for(context, action).await?.index;
         Ok(Response::new(v1::ScheduleBackupsResponse { index }))
     }
 }
 
-/// Runs `process` on an uploaded backup, using the key in its first chunk. Returns the result and
-/// the options from the request.
-async fn read_upload<T: Send + 'static>(
+/// Decrypts an uploaded backup. The key and the options are in its first chunk.
+async fn open_upload(
     request: Request<Streaming<v1::BackupPiece>>,
-    process: impl FnOnce(UploadReader, Key) -> Result<T, Status> + Send + 'static,
-) -> Result<(T, RestoreOptions), Status> {
+) -> Result<(Contents, RestoreOptions), Status> {
     let is_owner = convert::is_owner(&request);
     let mut chunks = request.into_inner();
-    let first = read_next_chunk(&mut chunks).await?;
-    let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
+    let Some(first) = read_next_chunk(&mut chunks).await? else {
+        return Err(Status::invalid_argument("the backup is missing"));
+    };
     let v1::BackupPiece { identity, passphrase, advertise_addr, only, replaces, volumes, data } =
         first;
-
-    let identity = Zeroizing::new(identity);
-    let passphrase = Zeroizing::new(passphrase);
-    if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
-        return Err(Status::invalid_argument("the key is too long"));
-    }
-    let key = Key::new(&identity, &passphrase);
-    let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    drop((identity, passphrase));
+    let key = parse_key(Zeroizing::new(identity), Zeroizing::new(passphrase))?;
 
     let permit = acquire_permit(if is_owner { &ROOT_PERMITS } else { &NON_ROOT_PERMITS })?;
     let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
     let file = UploadReader { receiver, piece: data, offset: 0 };
-    let task = spawn_blocking(move || {
+    let decryption = spawn_blocking(move || {
         let _permit = permit;
-        process(file, key)
+        backup::open(file, key).map_err(invalid)
     });
 
-    let mut upload_error = None;
+    let uploaded = forward_chunks(&mut chunks, sender).await;
+    let contents = decryption.await.map_err(internal)?;
+    // A failed upload also makes the decryption fail, so report the cause.
+    uploaded?;
+    Ok((contents?, RestoreOptions { advertise_addr, only, replaces, volumes }))
+}
+
+fn parse_key(identity: Zeroizing<Vec<u8>>, passphrase: Zeroizing<Vec<u8>>) -> Result<Key, Status> {
+    if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
+        return Err(Status::invalid_argument("the key is too long"));
+    }
+    Key::new(&identity, &passphrase).map_err(invalid)
+}
+
+/// Passes the rest of an upload to an `UploadReader`.
+async fn forward_chunks(
+    chunks: &mut Streaming<v1::BackupPiece>,
+    reader: mpsc::Sender<io::Result<Vec<u8>>>,
+) -> Result<(), Status> {
     loop {
-        match read_next_chunk(&mut chunks).await {
+        match read_next_chunk(chunks).await {
             // Drain the upload even if the file was rejected early, because the client only sees
             // the error afterward.
-            Ok(Some(chunk)) => drop(sender.send(Ok(chunk.data)).await),
-            Ok(None) => break,
+            Ok(Some(chunk)) => drop(reader.send(Ok(chunk.data)).await),
+            Ok(None) => return Ok(()),
             Err(status) => {
                 // Send an error, so that the reader does not mistake the failed upload for the end
                 // of the file.
-                sender.send(Err(io::ErrorKind::ConnectionAborted.into())).await.ok();
-                upload_error = Some(status);
-                break;
+                reader.send(Err(io::ErrorKind::ConnectionAborted.into())).await.ok();
+                return Err(status);
             }
         }
-    }
-    drop(sender);
-
-    let result = task.await.map_err(|error| Status::internal(error.to_string()))?;
-    match upload_error {
-        Some(status) => Err(status),
-        None => Ok((result?, RestoreOptions { advertise_addr, only, replaces, volumes })),
     }
 }
 

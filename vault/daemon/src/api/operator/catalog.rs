@@ -7,6 +7,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::catalog_instances_request::Scope;
 use tonic::{Request, Response, Status};
 
+use crate::api::Reply;
 use crate::api::blocking::Topic;
 use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
@@ -16,7 +17,7 @@ impl v1::catalog_server::Catalog for Daemon {
     async fn services(
         &self,
         request: Request<v1::CatalogRequest>,
-    ) -> Result<Response<v1::CatalogServicesResponse>, Status> {
+    ) -> Reply<v1::CatalogServicesResponse> {
         let blocking = request.get_ref().blocking;
         let index_of = index_for(Kind::Service);
         let (_, view, permissions) =
@@ -32,8 +33,9 @@ impl v1::catalog_server::Catalog for Daemon {
     async fn instances(
         &self,
         request: Request<v1::CatalogInstancesRequest>,
-    ) -> Result<Response<v1::CatalogResponse>, Status> {
+    ) -> Reply<v1::CatalogResponse> {
         let query = request.get_ref();
+        // Permissions are checked whenever the query wakes, because they can change while it waits.
         let index_of = |state: &State, permissions: &Permissions| match &query.scope {
             Some(Scope::Service(name)) => {
                 let required =
@@ -49,6 +51,7 @@ impl v1::catalog_server::Catalog for Daemon {
         let (nodes, mut instances) = select(&view.state, &permissions, query.scope.as_ref());
         instances.retain(|instance| !query.only_passing || instance.health() == Health::Passing);
         listing::retain_tagged(&mut instances, &query.tags);
+
         if matches!(query.scope, Some(Scope::Service(_))) {
             listing::truncate(&mut instances);
         } else {
@@ -58,10 +61,7 @@ impl v1::catalog_server::Catalog for Daemon {
         Ok(response(&view.state, nodes, instances))
     }
 
-    async fn nodes(
-        &self,
-        request: Request<v1::CatalogRequest>,
-    ) -> Result<Response<v1::CatalogResponse>, Status> {
+    async fn nodes(&self, request: Request<v1::CatalogRequest>) -> Reply<v1::CatalogResponse> {
         let blocking = request.get_ref().blocking;
         let index_of = index_for(Kind::Node);
         let (_, view, permissions) =
@@ -77,6 +77,7 @@ fn index_for(kind: Kind) -> impl Fn(&State, &Permissions) -> Result<u64, Status>
     }
 }
 
+/// Returns the nodes and the instances in a query's scope.
 fn select(
     state: &State,
     permissions: &Permissions,

@@ -4,9 +4,8 @@
 mod timeline;
 
 use coffer_core::cluster::certificate_log::CertificateLog;
-use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
-use coffer_core::number::saturate;
 use coffer_core::state::IssuedCertificates;
+use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, SignCrlError};
 use coffer_pki::crl::CrlError;
 use coffer_pki::issued::{CertificateSummary, Record, Subject};
@@ -16,14 +15,12 @@ use coffer_proto::v1::node_certs_server::NodeCerts;
 use tonic::{Request, Response, Status};
 
 use super::audit_scan::scan;
-use crate::api::convert;
+use crate::api::Reply;
+use crate::api::convert::{self, nanos, non_zero};
 use crate::node::Daemon;
 
 impl NodeCerts for Daemon {
-    async fn timeline(
-        &self,
-        request: Request<v1::TimelineRequest>,
-    ) -> Result<Response<v1::TimelineResponse>, Status> {
+    async fn timeline(&self, request: Request<v1::TimelineRequest>) -> Reply<v1::TimelineResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         timeline::page(&manager, &view.state, &permissions, request.get_ref()).map(Response::new)
     }
@@ -31,16 +28,13 @@ impl NodeCerts for Daemon {
     async fn log(
         &self,
         request: Request<v1::CertificateLogRequest>,
-    ) -> Result<Response<v1::CertificateLogResponse>, Status> {
+    ) -> Reply<v1::CertificateLogResponse> {
         let is_owner = convert::is_owner(&request);
         let v1::CertificateLogRequest { limit, before } = request.into_inner();
-        let limit = match usize::try_from(limit).unwrap_or(PAGE_MAX) {
-            0 => PAGE_DEFAULT,
-            limit => limit.min(PAGE_MAX),
-        };
+        let limit = convert::page_size(limit);
         let (manager, view) = self.view().await?;
         let issued = view.state.issued();
-        let end = if before == 0 { u64::MAX } else { before };
+        let end = non_zero(before).unwrap_or(u64::MAX);
         let mut log = CertificateLog::newest(issued);
         if !log.has_page(end, limit) {
             log = load_certificate_log(&manager, issued, is_owner).await?;
@@ -56,7 +50,7 @@ impl NodeCerts for Daemon {
     async fn verify_log(
         &self,
         request: Request<v1::VerifyCertificateLogRequest>,
-    ) -> Result<Response<v1::VerifyCertificateLogResponse>, Status> {
+    ) -> Reply<v1::VerifyCertificateLogResponse> {
         let (manager, view) = self.view().await?;
         let issued = view.state.issued();
         let log = load_certificate_log(&manager, issued, convert::is_owner(&request)).await?;
@@ -76,34 +70,33 @@ impl NodeCerts for Daemon {
         }))
     }
 
-    async fn crl(
-        &self,
-        _request: Request<v1::CrlRequest>,
-    ) -> Result<Response<v1::CrlResponse>, Status> {
+    async fn crl(&self, _request: Request<v1::CrlRequest>) -> Reply<v1::CrlResponse> {
         let (manager, view) = self.view().await?;
-        let list = manager.crl(&view).map_err(|error| crl_status(&error))?;
+        let list = manager.crl(&view).map_err(crl_status)?;
         Ok(Response::new(v1::CrlResponse { list, index: view.state.index() }))
     }
 }
 
+/// Describes an issued certificate. `is_cross` is set if one root CA signed it for another.
 fn message(record: &Record, is_cross: bool) -> v1::Certificate {
     let CertificateSummary { subject, certificate, key, not_before_secs, not_after_secs, serial } =
         &record.summary;
-    let nanos = |secs: u64| saturate::<i64>(secs.saturating_mul(1_000_000_000));
-    let (node, kind) = match subject {
-        Subject::Unread => (String::new(), v1::CertificateKind::Unknown),
-        Subject::Authority if is_cross => (String::new(), v1::CertificateKind::Cross),
-        Subject::Authority => (String::new(), v1::CertificateKind::Root),
-        Subject::Node { id, role: Role::Worker } => (id.clone(), v1::CertificateKind::Worker),
-        Subject::Node { id, role: Role::Manager } => (id.clone(), v1::CertificateKind::Manager),
+    let kind = match subject {
+        Subject::Unread => v1::CertificateKind::Unknown,
+        Subject::Authority if is_cross => v1::CertificateKind::Cross,
+        Subject::Authority => v1::CertificateKind::Root,
+        Subject::Node { role: Role::Worker, .. } => v1::CertificateKind::Worker,
+        Subject::Node { role: Role::Manager, .. } => v1::CertificateKind::Manager,
     };
+    let node = if let Subject::Node { id, .. } = subject { id.clone() } else { String::new() };
+
     v1::Certificate {
         number: record.number,
-        issued_at: nanos(record.at_secs),
+        issued_at: nanos(Timestamp::from_secs(record.at_secs)),
         node,
         kind: kind.into(),
-        valid_from: nanos(*not_before_secs),
-        expires_at: nanos(*not_after_secs),
+        valid_from: nanos(Timestamp::from_secs(*not_before_secs)),
+        expires_at: nanos(Timestamp::from_secs(*not_after_secs)),
         serial: serial.clone(),
         digest: certificate.0.to_vec(),
         key: key.0.to_vec(),
@@ -124,7 +117,7 @@ async fn load_certificate_log<'a>(
     Ok(CertificateLog::with_audit(issued, records))
 }
 
-fn crl_status(error: &SignCrlError) -> Status {
+fn crl_status(error: SignCrlError) -> Status {
     match error {
         SignCrlError::NoCluster
         | SignCrlError::External

@@ -17,7 +17,7 @@ use coffer_proto::v1::{
     ApiPortSecrets, AwaitLockRequest, AwaitLockResponse, ClusterSettings, InitRequest,
     InitResponse, InspectClusterRequest, InspectClusterResponse, JoinRequest, JoinResponse,
     JoinTokensRequest, JoinTokensResponse, KeyStatus, KeyStatusRequest, KeyStatusResponse,
-    LeaveRequest, LeaveResponse, NodeRole, PendingUnlockKey, RecoverableState, RotateKeysRequest,
+    LeaveRequest, LeaveResponse, PendingUnlockKey, RecoverableState, RotateKeysRequest,
     RotateKeysResponse, RotateTokenRequest, StatusRequest, StatusResponse, TimeRequest,
     TimeResponse, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse,
     UpdateClusterRequest, UpdateClusterResponse,
@@ -29,8 +29,9 @@ use zeroize::Zeroizing;
 
 use super::{api_port, nodes, status, time};
 use crate::api::admission::{Reader, ResponseStream};
-use crate::api::errors::{self, OrStatus as _};
-use crate::api::{convert, read_consistency};
+use crate::api::enums::ToWire as _;
+use crate::api::errors::{self, OrStatus as _, invalid};
+use crate::api::{Reply, convert, read_consistency};
 use crate::node::existing::NodeSettings;
 use crate::node::port::Addresses;
 use crate::node::{CallError, Daemon, ForcePreview, JOIN_TIMEOUT, ProbedManager};
@@ -60,6 +61,29 @@ impl Daemon {
             volumes => Ok(volumes),
         }
     }
+
+    /// Handles `--force-new-cluster`, which makes this node the only manager of its cluster.
+    async fn init_by_force(&self, listen_addr: &str) -> Reply<InitResponse> {
+        self.require_listener(listen_addr).map_err(errors::init_status)?;
+        let recovered = Box::pin(self.force_new_cluster()).await.map_err(errors::force_status)?;
+
+        let manager = self.manager()?;
+        let tokens = self.join_tokens().await?;
+        Ok(Response::new(InitResponse {
+            node_id: manager.node_id().to_string(),
+            worker_token: tokens.worker.to_string(),
+            advertise_addr: tokens.addr,
+            index: tokens.index,
+            recoverable: Some(RecoverableState {
+                term: recovered.term,
+                last_index: recovered.last_index,
+                at: convert::nanos(recovered.at),
+                members: recovered.members,
+                probed: Vec::new(),
+            }),
+            ..Default::default()
+        }))
+    }
 }
 
 /// Enables the volume driver. The node has already joined, so a failure is logged rather than
@@ -73,69 +97,32 @@ pub(super) fn enable(volumes: Option<&Arc<Volumes>>) {
 impl Cluster for Daemon {
     type WatchKeysStream = ResponseStream<KeyStatusResponse>;
 
-    async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
+    async fn init(&self, request: Request<InitRequest>) -> Reply<InitResponse> {
         let is_owner = convert::is_owner(&request);
         let mut request = request.into_inner();
         let volumes = self.volumes_to_enable(request.volumes, is_owner)?;
         let settings = parse_first_settings(request.settings.take(), is_owner)?;
-        let availability =
-            request.availability.map(|_| nodes::availability(request.availability()));
-        let InitRequest {
-            advertise_addr,
-            force_new_cluster,
-            autolock,
-            listen_addr,
-            dry_run,
-            if_missing,
-            ..
-        } = request;
-        let needs_root = force_new_cluster || dry_run || autolock;
-        if (needs_root || settings.cert_expiry_secs.is_some()) && !is_owner {
-            return Err(Status::permission_denied(
-                "only root may force a new cluster, turn autolock on or set --cert-expiry. Retry as root",
-            ));
-        }
-        if force_new_cluster && (autolock || !settings.is_empty()) {
-            return Err(Status::invalid_argument(KEEPS_SETTINGS));
-        }
-        if dry_run {
-            let preview =
-                self.preview_force().await.map_err(|error| errors::force_status(&error))?;
+        validate_init(&request, &settings, is_owner)?;
+
+        if request.dry_run {
+            let preview = self.preview_force().await.map_err(errors::force_status)?;
             let recoverable = Some(recoverable_state(preview));
-            return Ok(Response::new(InitResponse { recoverable, ..InitResponse::default() }));
+            return Ok(Response::new(InitResponse { recoverable, ..Default::default() }));
         }
-        if force_new_cluster {
-            self.require_listener(&listen_addr).map_err(|error| errors::init_status(&error))?;
-            let recoverable = Box::pin(self.force_new_cluster()).await;
-            let recoverable = recoverable.map_err(|error| errors::force_status(&error))?;
-            let manager = self.manager()?;
-            let tokens = self.join_tokens().await?;
-            let recoverable = Some(RecoverableState {
-                term: recoverable.term,
-                last_index: recoverable.last_index,
-                at: saturate(recoverable.at.nanos()),
-                members: recoverable.members,
-                probed: Vec::new(),
-            });
-            return Ok(Response::new(InitResponse {
-                node_id: manager.node_id().to_string(),
-                worker_token: tokens.worker.to_string(),
-                advertise_addr: tokens.addr,
-                index: tokens.index,
-                recoverable,
-                pending_key: None,
-                is_unchanged: false,
-            }));
+        if request.force_new_cluster {
+            return self.init_by_force(&request.listen_addr).await;
         }
 
-        if if_missing {
+        if request.if_missing {
             let node = NodeSettings {
-                advertise_addr: &advertise_addr,
+                advertise_addr: &request.advertise_addr,
                 volumes: volumes.is_some(),
-                availability,
+                availability: request
+                    .availability
+                    .map(|_| nodes::availability(request.availability())),
             };
-            let exists = self.has_cluster(node, autolock, settings.clone()).await;
-            if exists.map_err(|error| errors::init_status(&error))? {
+            let exists = self.has_cluster(node, request.autolock, settings.clone()).await;
+            if exists.map_err(errors::init_status)? {
                 return Ok(Response::new(InitResponse {
                     is_unchanged: true,
                     ..Default::default()
@@ -143,22 +130,23 @@ impl Cluster for Daemon {
             }
         }
 
-        let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
-        let created = self.init(addresses, autolock, settings).await;
-        let created = created.map_err(|error| errors::init_status(&error))?;
+        let addresses =
+            Addresses { listen: &request.listen_addr, advertise: &request.advertise_addr };
+        let created =
+            self.init(addresses, request.autolock, settings).await.map_err(errors::init_status)?;
         enable(volumes);
+
         Ok(Response::new(InitResponse {
             node_id: created.node_id.to_string(),
             worker_token: created.tokens.worker.to_string(),
             advertise_addr: created.tokens.addr,
             index: created.tokens.index,
-            recoverable: None,
             pending_key: created.unlock_key.as_ref().map(pending_key),
-            is_unchanged: false,
+            ..Default::default()
         }))
     }
 
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+    async fn join(&self, request: Request<JoinRequest>) -> Reply<JoinResponse> {
         let volumes =
             self.volumes_to_enable(request.get_ref().volumes, convert::is_owner(&request))?;
         let request = request.into_inner();
@@ -168,78 +156,74 @@ impl Cluster for Daemon {
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
 
-        let node = NodeSettings {
-            advertise_addr: &advertise_addr,
-            volumes: volumes.is_some(),
-            availability: request.availability.and(Some(availability)),
-        };
         let existing = if if_missing {
-            Box::pin(self.has_joined(node, &remote, &token)).await
+            let node = NodeSettings {
+                advertise_addr: &advertise_addr,
+                volumes: volumes.is_some(),
+                availability: request.availability.and(Some(availability)),
+            };
+            Box::pin(self.has_joined(node, &remote, &token)).await.map_err(errors::init_status)?
         } else {
-            Ok(None)
+            None
         };
-        let is_unchanged = matches!(existing, Ok(Some(_)));
+        let is_unchanged = existing.is_some();
 
-        let joined = match existing.transpose() {
+        let outcome = match existing {
             Some(existing) => existing,
-            None => self.join(remote, token, availability, addresses).await,
+            None => self
+                .join(remote, token, availability, addresses)
+                .await
+                .map_err(errors::init_status)?,
         };
-        let outcome = joined.map_err(|error| errors::init_status(&error))?;
-        enable(volumes.filter(|_| !is_unchanged));
+        if !is_unchanged {
+            enable(volumes);
+        }
 
-        let is_done = outcome.is_complete || wait_while_copying(self).await;
+        let done = outcome.is_complete || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
             (Err(_), Some(worker)) => worker.node_id().to_string(),
             (Err(_), None) => return Err(Status::aborted(JOIN_CANCELED)),
         };
-        let role = match outcome.role {
-            Role::Worker => NodeRole::Worker,
-            Role::Manager => NodeRole::Manager,
-        };
-        Ok(Response::new(JoinResponse { node_id, role: role.into(), done: is_done, is_unchanged }))
+        Ok(Response::new(JoinResponse {
+            node_id,
+            role: outcome.role.to_wire(),
+            done,
+            is_unchanged,
+        }))
     }
 
-    async fn leave(
-        &self,
-        request: Request<LeaveRequest>,
-    ) -> Result<Response<LeaveResponse>, Status> {
+    async fn leave(&self, request: Request<LeaveRequest>) -> Reply<LeaveResponse> {
         let is_owner = convert::is_owner(&request);
         let LeaveRequest { force: is_forced, unless_in_use } = request.into_inner();
-        let can_leave = self.worker().is_some() || is_forced && is_owner;
+        let can_leave = self.worker().is_some() || (is_forced && is_owner);
         let volumes = self.volumes().filter(|_| unless_in_use && can_leave);
         let holders = volumes.map_or_default(|volumes| volumes.holder_names());
         if !holders.is_empty() {
             return Ok(Response::new(LeaveResponse { is_still_listed: true, holders }));
         }
         let result = self.leave(is_forced, is_owner).await;
-        let is_removed = result.map_err(|error| errors::leave_status(&error))?;
+        let is_removed = result.map_err(errors::leave_status)?;
         Ok(Response::new(LeaveResponse { is_still_listed: !is_removed, holders }))
     }
 
     async fn rotate_token(
         &self,
         request: Request<RotateTokenRequest>,
-    ) -> Result<Response<JoinTokensResponse>, Status> {
-        let role = match request.get_ref().role() {
-            NodeRole::Worker => Role::Worker,
-            NodeRole::Manager => Role::Manager,
-        };
-        let context = convert::request_context(&request, &[])?;
+    ) -> Reply<JoinTokensResponse> {
+        let role = nodes::role(request.get_ref().role());
+        let context = convert::request_context(&request);
         let manager = self.manager()?;
         if request.get_ref().dry_run {
             let root_action = (role == Role::Manager).then_some("change the managers' join token");
             return would_change(&manager, &context, root_action).await;
         }
         let rotated = manager.rotate_token(context, role).await;
-        rotated.map_err(|error| crate::api::cluster::ca::admit_status(&error))?;
+        rotated.map_err(crate::api::cluster::ca::admit_status)?;
         Cluster::join_tokens(self, request.map(|_| JoinTokensRequest {})).await
     }
 
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
         match self.manager() {
             Ok(_) => Ok(Response::new(
                 status::manager_status(&Reader::from_request(self, &request)?).await,
@@ -263,7 +247,7 @@ impl Cluster for Daemon {
     async fn inspect(
         &self,
         _request: Request<InspectClusterRequest>,
-    ) -> Result<Response<InspectClusterResponse>, Status> {
+    ) -> Reply<InspectClusterResponse> {
         let (cluster, local) = self.cluster().await?;
         let manager = self.manager()?;
         Ok(Response::new(InspectClusterResponse {
@@ -279,11 +263,8 @@ impl Cluster for Daemon {
         }))
     }
 
-    async fn join_tokens(
-        &self,
-        request: Request<JoinTokensRequest>,
-    ) -> Result<Response<JoinTokensResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn join_tokens(&self, request: Request<JoinTokensRequest>) -> Reply<JoinTokensResponse> {
+        let context = convert::request_context(&request);
         let (manager, view) = self.view().await?;
         let permissions = manager.permissions(&view.state, &context);
         RequiredPermission::to_add_workers()
@@ -304,12 +285,9 @@ impl Cluster for Daemon {
         }))
     }
 
-    async fn update(
-        &self,
-        request: Request<UpdateClusterRequest>,
-    ) -> Result<Response<UpdateClusterResponse>, Status> {
+    async fn update(&self, request: Request<UpdateClusterRequest>) -> Reply<UpdateClusterResponse> {
         let manager = self.manager()?;
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request);
         let UpdateClusterRequest { autolock, settings, dry_run } = request.into_inner();
         let (mut settings, secrets) = parse_settings(settings)?;
         if let Some(secrets) = secrets {
@@ -337,10 +315,11 @@ impl Cluster for Daemon {
         }
 
         let new_key = match autolock {
-            Some(is_on) => manager.set_autolock(context, is_on).await,
-            None => Ok(None),
+            Some(is_on) => {
+                manager.set_autolock(context, is_on).await.map_err(errors::locking_status)?
+            }
+            None => None,
         };
-        let new_key = new_key.map_err(|error| errors::locking_status(&error))?;
 
         let index = manager.consensus().view().state.index();
         Ok(Response::new(UpdateClusterResponse {
@@ -349,41 +328,32 @@ impl Cluster for Daemon {
         }))
     }
 
-    async fn api_port(
-        &self,
-        request: Request<ApiPortRequest>,
-    ) -> Result<Response<ApiPortResponse>, Status> {
+    async fn api_port(&self, request: Request<ApiPortRequest>) -> Reply<ApiPortResponse> {
         let manager = self.manager()?;
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request);
         Ok(Response::new(Box::pin(api_port::describe(&manager, &context)).await?))
     }
 
-    async fn unlock_key(
-        &self,
-        request: Request<UnlockKeyRequest>,
-    ) -> Result<Response<UnlockKeyResponse>, Status> {
+    async fn unlock_key(&self, request: Request<UnlockKeyRequest>) -> Reply<UnlockKeyResponse> {
         let manager = self.manager()?;
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request);
         let UnlockKeyRequest { rotate, dry_run } = *request.get_ref();
         if dry_run {
             return would_change(&manager, &context, Some("change the unlock key")).await;
         }
 
-        if rotate {
-            let rotated = manager.rotate_unlock_key(context).await;
-            rotated.map_err(|error| errors::locking_status(&error))?;
-        }
-
         let freshness = if rotate {
+            manager.rotate_unlock_key(context).await.map_err(errors::locking_status)?;
+            // A stale read could miss the new key.
             Freshness::Newest
         } else {
             read_consistency::requested_freshness(&request)
         };
-        let keys = manager.unlock_keys(freshness).await;
+
         let UnlockKeys { active, pending } =
-            keys.map_err(|error| errors::locking_status(&error))?;
+            manager.unlock_keys(freshness).await.map_err(errors::locking_status)?;
         Ok(Response::new(UnlockKeyResponse {
-            unlock_key: active.map_or_else(String::new, |active| active.key.to_text().to_string()),
+            unlock_key: active.map_or_default(|active| active.key.to_text().to_string()),
             pending_key: pending.as_ref().map(pending_key),
         }))
     }
@@ -391,69 +361,53 @@ impl Cluster for Daemon {
     async fn activate_unlock_key(
         &self,
         request: Request<ActivateUnlockKeyRequest>,
-    ) -> Result<Response<ActivateUnlockKeyResponse>, Status> {
+    ) -> Reply<ActivateUnlockKeyResponse> {
         let manager = self.manager()?;
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request);
         let activated = manager.activate_unlock_key(context, request.get_ref().version).await;
-        activated.map_err(|error| errors::locking_status(&error))?;
+        activated.map_err(errors::locking_status)?;
         Ok(Response::new(ActivateUnlockKeyResponse {}))
     }
 
-    async fn unlock(
-        &self,
-        request: Request<UnlockRequest>,
-    ) -> Result<Response<UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
         let user = convert::user_unless_owner(&request);
         let text = Zeroizing::new(request.into_inner().unlock_key);
-        self.unlock(text, user).await.map_err(|error| errors::unlock_status(&error))?;
+        self.unlock(text, user).await.map_err(errors::unlock_status)?;
         Ok(Response::new(UnlockResponse {}))
     }
 
-    async fn time(&self, request: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn time(&self, request: Request<TimeRequest>) -> Reply<TimeResponse> {
+        let context = convert::request_context(&request);
         let manager = self.manager()?;
         time::change(&manager, context, request.into_inner().change).await?;
         time::describe(&manager).await.map(Response::new)
     }
 
-    async fn await_lock(
-        &self,
-        _request: Request<AwaitLockRequest>,
-    ) -> Result<Response<AwaitLockResponse>, Status> {
+    async fn await_lock(&self, _request: Request<AwaitLockRequest>) -> Reply<AwaitLockResponse> {
         let manager = self.manager()?;
         let progress = Box::pin(manager.wait_for_disks()).await;
-        let LockProgress { unconfirmed, unenrolled } =
-            progress.map_err(|error| errors::locking_status(&error))?;
+        let LockProgress { unconfirmed, unenrolled } = progress.map_err(errors::locking_status)?;
         let old_audit = manager.disk_lock().has_older_keys();
         Ok(Response::new(AwaitLockResponse { old_audit, unconfirmed, unenrolled }))
     }
 
-    async fn rotate_keys(
-        &self,
-        request: Request<RotateKeysRequest>,
-    ) -> Result<Response<RotateKeysResponse>, Status> {
+    async fn rotate_keys(&self, request: Request<RotateKeysRequest>) -> Reply<RotateKeysResponse> {
         let manager = self.manager()?;
-        manager.rotate_keys(convert::request_context(&request, &[])?).await?;
+        manager.rotate_keys(convert::request_context(&request)).await?;
         let view = manager.read().await?;
         let status = Some(key_status(&manager, &view));
         let index = view.state.index();
         Ok(Response::new(RotateKeysResponse { status, index }))
     }
 
-    async fn key_status(
-        &self,
-        _request: Request<KeyStatusRequest>,
-    ) -> Result<Response<KeyStatusResponse>, Status> {
+    async fn key_status(&self, _request: Request<KeyStatusRequest>) -> Reply<KeyStatusResponse> {
         let (manager, view) = self.view().await?;
         let status = Some(key_status(&manager, &view));
         let index = view.state.index();
         Ok(Response::new(KeyStatusResponse { status, index }))
     }
 
-    async fn watch_keys(
-        &self,
-        request: Request<KeyStatusRequest>,
-    ) -> Result<Response<Self::WatchKeysStream>, Status> {
+    async fn watch_keys(&self, request: Request<KeyStatusRequest>) -> Reply<Self::WatchKeysStream> {
         Ok(Response::new(Reader::from_request(self, &request)?.watch(
             Kind::Cluster,
             |manager, view, _| {
@@ -469,7 +423,7 @@ pub(in crate::api) async fn would_change<T: Default>(
     manager: &Manager,
     context: &coffer_manager::RequestContext,
     root_action: Option<&str>,
-) -> Result<Response<T>, Status> {
+) -> Reply<T> {
     manager.require_writable().await?;
     let permissions = manager.permissions_now(context.actor.as_ref());
     let is_root = permissions.may(Verb::Write, Kind::Cluster, "");
@@ -502,7 +456,7 @@ fn parse_settings(
     let api = api.unwrap_or_default();
     let change = SettingsChange::parse(task_history_limit, cert_expiry_secs, labels, force_rotate)
         .and_then(|change| change.with_deleted_retention(keep_deleted_secs))
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        .map_err(invalid)?;
     Ok((SettingsChange { api: api_port::parse_change(&api)?, ..change }, api.secrets))
 }
 
@@ -520,6 +474,26 @@ fn parse_first_settings(
         }
         (change, None) => Ok(change),
     }
+}
+
+/// Rejects options of `cluster init` that the caller may not use, or that contradict each other.
+fn validate_init(
+    request: &InitRequest,
+    settings: &SettingsChange,
+    is_owner: bool,
+) -> Result<(), Status> {
+    let InitRequest { force_new_cluster, dry_run, autolock, .. } = *request;
+    let needs_root =
+        force_new_cluster || dry_run || autolock || settings.cert_expiry_secs.is_some();
+    if needs_root && !is_owner {
+        return Err(Status::permission_denied(
+            "only root may force a new cluster, turn autolock on or set --cert-expiry. Retry as root",
+        ));
+    }
+    if force_new_cluster && (autolock || !settings.is_empty()) {
+        return Err(Status::invalid_argument(KEEPS_SETTINGS));
+    }
+    Ok(())
 }
 
 fn recoverable_state(preview: ForcePreview) -> RecoverableState {

@@ -14,12 +14,11 @@ use coffer_proto::v1;
 use coffer_raft::{View, with_call_deadline};
 use tonic::{Request, Response, Status};
 
+use crate::api::Reply;
 use crate::api::blocking::Topic;
 use crate::api::convert::{self, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
-
-type Reply<T> = Result<Response<T>, Status>;
 
 impl v1::consul_kv_server::ConsulKv for Daemon {
     async fn get(&self, request: Request<v1::ConsulGetRequest>) -> Reply<v1::ConsulGetResponse> {
@@ -53,7 +52,7 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
     }
 
     async fn put(&self, request: Request<v1::ConsulPutRequest>) -> Reply<v1::ConsulChangeResponse> {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let v1::ConsulPutRequest { key, value, flags, cas } = request.into_inner();
         if value.len() > VALUE_BYTES_MAX {
             return Err(Status::out_of_range(format!(
@@ -72,7 +71,7 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
         &self,
         request: Request<v1::ConsulDeleteRequest>,
     ) -> Reply<v1::ConsulChangeResponse> {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let v1::ConsulDeleteRequest { key, is_prefix, cas } = request.into_inner();
         let action = match (is_prefix, cas) {
             (false, _) => KeyAction::Delete(parse_key(&key).or_status()?, cas),
@@ -88,6 +87,7 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
     }
 }
 
+/// Reads one key, after waiting for it to change if the request asks for that.
 async fn get_one(
     daemon: &Daemon,
     request: &Request<v1::ConsulGetRequest>,
@@ -95,7 +95,7 @@ async fn get_one(
     let name = parse_key(&request.get_ref().key).or_status()?;
     let required = RequiredPermission::new(Verb::Read, Kind::Config, name.shared());
     let path = name.folded();
-    let audited = request_context(request, &[])?.audited;
+    let audited = request_context(request).audited;
 
     let index_in = |state: &State, permissions: &Permissions| -> Result<u64, Status> {
         let config = state.configs().by_name(&path);
@@ -105,8 +105,11 @@ async fn get_one(
             *audited.objects.lock() = Vec::from_iter(config.map(|config| config.id));
         }
         permissions.require(&required).or_status()?;
-        Ok(config
-            .map_or_else(|| state.key_deletion_index().max(1), |config| config.meta.version_index))
+        Ok(match config {
+            Some(config) => config.meta.version_index,
+            // Never return 0, because a query with that index does not block.
+            None => state.key_deletion_index().max(1),
+        })
     };
 
     let blocking = request.get_ref().blocking;

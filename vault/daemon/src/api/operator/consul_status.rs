@@ -2,15 +2,16 @@
 
 use coffer_proto::v1::consul_status_server::ConsulStatus;
 use coffer_proto::v1::{ConsulStatusRequest, ConsulStatusResponse};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
+use crate::api::Reply;
 use crate::node::Daemon;
 
 impl ConsulStatus for Daemon {
     async fn describe(
         &self,
         _request: Request<ConsulStatusRequest>,
-    ) -> Result<Response<ConsulStatusResponse>, Status> {
+    ) -> Reply<ConsulStatusResponse> {
         let manager = self.manager()?;
         let raft = manager.consensus().raft_status();
         let id = manager.node_id();
@@ -23,7 +24,7 @@ impl ConsulStatus for Daemon {
             node_id: id.to_string(),
             hostname,
             addr,
-            leader: raft.leader_member().map_or_else(String::new, |leader| leader.addr.clone()),
+            leader: raft.leader_member().map_or_default(|leader| leader.addr.clone()),
             peers: voters.map(|member| member.addr.clone()).collect(),
         }))
     }

@@ -1,11 +1,11 @@
 //! The `Events` service, which streams changes to objects.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use coffer_core::access::{Kind, Verb};
 use coffer_core::number::saturate;
 use coffer_core::state::event::{Change, Event};
-use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_proto::v1::events_server::Events as EventsService;
@@ -15,8 +15,9 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::api::Reply;
 use crate::api::admission::{Reader, ResponseStream};
-use crate::api::convert::payer;
+use crate::api::convert::{payer, timestamp};
 use crate::api::enums::ToWire as _;
 use crate::node::Daemon;
 
@@ -29,40 +30,49 @@ const WAITING_MAX: usize = 8;
 /// since the Unix epoch.
 const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
+/// When a stream of events ends.
+#[derive(Clone, Copy)]
+enum End {
+    AtIndex(u64),
+    After(Duration),
+    Never,
+}
+
 impl EventsService for Daemon {
     type WatchStream = ResponseStream<v1::Event>;
 
-    async fn watch(
-        &self,
-        request: Request<v1::WatchEventsRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::WatchEventsRequest>) -> Reply<Self::WatchStream> {
         let (manager, view, _) = self.view_for(&request).await?;
         let reader = Reader::from_request(self, &request)?;
         let events = manager.consensus().events().clone();
         let payer = payer(&request);
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
 
-        let end = until.map(|until| Timestamp::from_nanos(until.try_into().unwrap_or(0)));
-        let remaining = end.map(|end| clock::between(clock::now(), end));
-        let only_past = only_past || remaining.is_some_and(|remaining| remaining.is_zero());
+        let remaining = until.map(|until| clock::between(clock::now(), timestamp(until)));
+        let end = match remaining {
+            _ if only_past || remaining == Some(Duration::ZERO) => End::AtIndex(view.state.index()),
+            Some(remaining) => End::After(remaining),
+            None => End::Never,
+        };
 
         let after = match after {
+            // Index 0 asks for all events that are still in the buffer.
             Some(0) => events.oldest(),
             Some(index) => index,
             None => view.state.index(),
         };
+        // Read the first batch here, so that the call itself fails if its events are gone.
         let first =
             events.since(EventCursor::after(after), WAITING_MAX).map_err(events_gone_status)?;
         let forgotten_until = events.evicted_until();
 
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        let until = only_past.then(|| view.state.index());
-        let sending = send(events, reader.clone(), first, until, sender);
+        let sending = send_events(events, reader.clone(), first, end, sender);
         self.spawn_for(payer, async move {
-            match remaining.filter(|_| !only_past) {
+            match end {
                 // End the stream at the requested time, even if events are pending.
-                Some(remaining) => drop(timeout(remaining, sending).await),
-                None => sending.await,
+                End::After(remaining) => drop(timeout(remaining, sending).await),
+                End::AtIndex(_) | End::Never => sending.await,
             }
         });
 
@@ -80,13 +90,13 @@ fn events_gone_status(error: EventsGone) -> Status {
     Status::out_of_range(error.to_string())
 }
 
-/// Sends events until the index `until` is reached, the watcher disconnects, or it falls so far
-/// behind that events are evicted.
-async fn send(
+/// Sends events, starting with `batch`, until the last index is reached, the watcher disconnects, or
+/// it falls so far behind that events are evicted.
+async fn send_events(
     events: Events,
     reader: Reader,
     (mut batch, mut cursor): (Vec<Event>, EventCursor),
-    until: Option<u64>,
+    end: End,
     watcher: mpsc::Sender<Result<v1::Event, Status>>,
 ) {
     let mut applied = events.applied();
@@ -100,7 +110,7 @@ async fn send(
             }
         }
 
-        if until.is_some_and(|until| cursor.index >= until) {
+        if matches!(end, End::AtIndex(last) if cursor.index >= last) {
             return;
         }
         let next = tokio::select! {
@@ -118,6 +128,7 @@ async fn send(
                 return;
             }
         };
+        // Move past log entries that had no events, so as not to wake for them again.
         if batch.is_empty() {
             cursor = EventCursor::after(index);
         }

@@ -1,6 +1,7 @@
 //! Exposure reports and cases, limited to what the caller may see.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{Kind, Permissions, Verb};
@@ -10,7 +11,7 @@ use coffer_core::node::Role;
 use coffer_core::number::saturate;
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::command::Action;
-use coffer_core::state::{Duplicates, Entry, Report, State};
+use coffer_core::state::{Duplicates, Entry, Holder, Report, State};
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::Files;
 use coffer_manager::{Decided, Decision, Manager, RequestContext};
@@ -24,16 +25,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
-use super::identities::invalid;
 use crate::api::admission::ResponseStream;
 use crate::api::cluster::ca::admit_status;
-use crate::api::convert::{self, nanos, request_context};
+use crate::api::convert::{self, nanos, request_context, timestamp};
 use crate::api::enums::ToWire as _;
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::{OrStatus as _, internal, invalid};
 use crate::node::Daemon;
 
 /// The time that a report spends on the audit log, newest records first.
 const AUDIT_SEARCH_MAX: Duration = Duration::from_millis(500);
+const AUDIT_PAGE_RECORDS: u32 = 1_000;
 const HOLDERS_NAMED_MAX: usize = 3;
 const ITEMS_PER_MESSAGE: usize = 256;
 const PATTERNS_MAX: usize = 100;
@@ -74,6 +75,7 @@ impl Drop for Slot {
     }
 }
 
+/// Streams a report: first its summary, and then its items in pages.
 pub(super) async fn report(
     daemon: &Daemon,
     request: Request<v1::ExposureRequest>,
@@ -82,53 +84,61 @@ pub(super) async fn report(
     let slot = Slot::take(&permissions)?;
     let v1::ExposureRequest { subject, since, with_reads } = request.into_inner();
     let report = find_report(&manager, &view, &permissions, subject, since.map(timestamp)).await?;
-    let state = &view.state;
-    let mut notes = caveats(state, &permissions, &report);
+    let mut notes = caveats(&view.state, &permissions, &report);
+
     let mut reads = Reads::new();
     if with_reads && report.subject.identity().is_some() {
         let files = Files { audit: manager.audit().clone(), opens: daemon.access_log_dir()? };
-        let who = state.names_of(&report.subject).iter().map(ToString::to_string).collect();
+        let who = view.state.names_of(&report.subject).iter().map(ToString::to_string).collect();
         let search = find_reads(files, &report, who, permissions.is_root(), &mut reads);
         if !matches!(timeout(AUDIT_SEARCH_MAX, search).await, Ok(Ok(()))) {
             notes.push("Only part of the audit log was searched for reads.".to_owned());
         }
     }
 
-    let mut cuts = state.cuts(&report.subject, manager.now());
-    cuts.extend(state.join_token_cuts(&report.subject, manager.now()));
-    let head = v1::ExposureResponse {
-        subject: report
-            .case
+    let summary =
+        v1::ExposureResponse { notes, ..summarize(&manager, &view.state, &permissions, &report) };
+    let encoding = view.run_blocking(move |state| {
+        let entries = report.entries.iter();
+        let visible =
+            entries.filter(|entry| permissions.may_see_item(&report.subject, &entry.item));
+        visible.map(|entry| encode_entry(state, &permissions, entry, &reads)).collect::<Vec<_>>()
+    });
+    let mut remaining = encoding.await.into_iter();
+
+    let pages = std::iter::from_fn(move || {
+        // The report counts as in progress for as long as its stream exists.
+        let _slot = &slot;
+        let items: Vec<_> = remaining.by_ref().take(ITEMS_PER_MESSAGE).collect();
+        (!items.is_empty()).then(|| v1::ExposureResponse { items, ..Default::default() })
+    });
+    Ok(Box::pin(stream::iter([summary].into_iter().chain(pages).map(Ok))))
+}
+
+/// Describes a report without its notes and items.
+fn summarize(
+    manager: &Manager,
+    state: &State,
+    permissions: &Permissions,
+    report: &Report,
+) -> v1::ExposureResponse {
+    let Report { subject, case, title, .. } = report;
+    let mut cuts = state.cuts(subject, manager.now());
+    cuts.extend(state.join_token_cuts(subject, manager.now()));
+
+    v1::ExposureResponse {
+        subject: case
             .as_ref()
-            .map_or(report.title.as_str(), |case| permissions.case_title(case))
+            .map_or(title.as_str(), |case| permissions.case_title(case))
             .to_owned(),
         since: nanos(report.since),
         cut: cuts.join(", and "),
-        case: report.case.as_ref().map(|case| encode_case(&permissions, case)),
-        notes,
-        items: Vec::new(),
+        case: case.as_ref().map(|case| encode_case(permissions, case)),
         cluster_id: manager.membership().cluster.to_string(),
-        node_id: if let Subject::Node(id) = report.subject {
-            id.to_string()
-        } else {
-            String::new()
-        },
+        node_id: if let Subject::Node(id) = subject { id.to_string() } else { String::new() },
         at: nanos(manager.now()),
-    };
-    let items = view.run_blocking(move |state| {
-        let visible = report
-            .entries
-            .iter()
-            .filter(|entry| permissions.may_see_item(&report.subject, &entry.item));
-        visible.map(|entry| encode_entry(state, &permissions, entry, &reads)).collect::<Vec<_>>()
-    });
-    let mut items = items.await.into_iter();
-    let pages = std::iter::from_fn(move || {
-        let _slot = &slot;
-        let items: Vec<_> = items.by_ref().take(ITEMS_PER_MESSAGE).collect();
-        (!items.is_empty()).then(|| v1::ExposureResponse { items, ..Default::default() })
-    });
-    Ok(Box::pin(stream::iter([head].into_iter().chain(pages).map(Ok))))
+        ..Default::default()
+    }
 }
 
 pub(super) async fn list_cases(
@@ -152,7 +162,7 @@ pub(super) async fn change_case(
     daemon: &Daemon,
     request: Request<v1::ChangeCaseRequest>,
 ) -> Result<v1::ChangeCaseResponse, Status> {
-    let context = request_context(&request, &[])?;
+    let context = request_context(&request);
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let _slot = Slot::take(&permissions)?;
     let request = request.into_inner();
@@ -160,35 +170,17 @@ pub(super) async fn change_case(
     let change = request.change();
     let v1::ChangeCaseRequest { subject, since, items, note, dry_run, .. } = request;
 
-    let act = |action| manager.act_for(context.clone(), Action::Case(action));
-    let mut response = v1::ChangeCaseResponse::default();
     let decision = match change {
         Change::Unspecified => return Err(invalid("this version does not know that change")),
         Change::AcceptGap => {
-            act(CaseAction::AcceptGap(note)).await?;
-            return Ok(response);
+            manager.act_for(context, Action::Case(CaseAction::AcceptGap(note))).await?;
+            return Ok(v1::ChangeCaseResponse::default());
         }
         Change::Open => {
             let subject = permissions.find_subject(&view.state, &subject).or_status()?;
-            // Opening a case again keeps its start, unless the caller names an earlier one.
-            let mut cases = view.state.exposure().open_cases();
-            let existing = cases.find(|case| case.subject == subject).map(|case| case.since);
-            let since = since.map(timestamp).or(existing).unwrap_or_default();
-            if since > manager.now() {
-                return Err(invalid("--since is in the future"));
-            }
-            act(CaseAction::Open { subject: subject.clone(), since, note }).await?;
-
-            // Applying a command draws no randomness, so this takes a second one.
-            if manager.read().await?.state.has_default_token(&subject) {
-                let rotated = manager.rotate_token(RequestContext::default(), Role::Worker).await;
-                rotated.map_err(|error| admit_status(&error))?;
-            }
-
-            manager.advance_case(&subject, Duplicates::for_caller(&permissions)).await?;
-            let state = manager.read().await?.state;
-            response.case = state.exposure().case_of(&subject).map_or(0, |case| case.number);
-            return Ok(response);
+            let since = case_start(&view.state, &subject, since.map(timestamp));
+            let case = open_case(&manager, context, &permissions, subject, since, note).await?;
+            return Ok(v1::ChangeCaseResponse { case, ..Default::default() });
         }
         Change::Remove => None,
         Change::Confirm => Some(Decision::Confirm),
@@ -200,12 +192,14 @@ pub(super) async fn change_case(
     };
 
     let report = find_report(&manager, &view, &permissions, subject, None).await?;
-    let missing =
-        || Status::not_found("this subject has no case. See 'coffer exposure ls', or open one");
-    response.case = report.case.as_ref().ok_or_else(missing)?.number;
+    let Some(case) = report.case.as_ref().map(|case| case.number) else {
+        return Err(Status::not_found(
+            "this subject has no case. See 'coffer exposure ls', or open one",
+        ));
+    };
     let Some(decision) = decision else {
-        act(CaseAction::Remove(response.case)).await?;
-        return Ok(response);
+        manager.act_for(context, Action::Case(CaseAction::Remove(case))).await?;
+        return Ok(v1::ChangeCaseResponse { case, ..Default::default() });
     };
 
     let Decided { mut changed, mut problems } = if dry_run {
@@ -214,11 +208,47 @@ pub(super) async fn change_case(
         manager.decide_items(&context, &view.state, &report, decision, &items, &note).await?
     };
 
-    response.changed_count = saturate(changed.len());
+    let changed_count = saturate(changed.len());
     changed.truncate(PATTERNS_MAX);
     problems.dedup();
     problems.truncate(PATTERNS_MAX);
-    Ok(v1::ChangeCaseResponse { changed, problems, ..response })
+    Ok(v1::ChangeCaseResponse { case, changed_count, changed, problems })
+}
+
+/// Returns the time from which a case counts. Opening a case again keeps its start, unless the
+/// caller names an earlier one.
+fn case_start(state: &State, subject: &Subject, requested: Option<Timestamp>) -> Timestamp {
+    let existing = state.exposure().open_cases().find(|case| case.subject == *subject);
+    requested.or_else(|| Some(existing?.since)).unwrap_or_default()
+}
+
+/// Opens a case for a subject, and returns its number.
+async fn open_case(
+    manager: &Arc<Manager>,
+    context: RequestContext,
+    permissions: &Permissions,
+    subject: Subject,
+    since: Timestamp,
+    note: String,
+) -> Result<u64, Status> {
+    if since > manager.now() {
+        return Err(invalid("--since is in the future"));
+    }
+    let open = CaseAction::Open { subject: subject.clone(), since, note };
+    manager.act_for(context, Action::Case(open)).await?;
+
+    // A new join token needs randomness, which applying a command cannot use, so replacing an
+    // exposed token takes a second command.
+    if manager.read().await?.state.has_default_token(&subject) {
+        manager
+            .rotate_token(RequestContext::default(), Role::Worker)
+            .await
+            .map_err(admit_status)?;
+    }
+
+    manager.advance_case(&subject, Duplicates::for_caller(permissions)).await?;
+    let state = manager.read().await?.state;
+    Ok(state.exposure().case_of(&subject).map_or(0, |case| case.number))
 }
 
 fn validate_change(request: &v1::ChangeCaseRequest) -> Result<(), Status> {
@@ -272,7 +302,8 @@ async fn find_report(
     report.await
 }
 
-/// Adds the reads that this manager's audit log has for the subject.
+/// Adds the reads that this manager's audit log has for the subject, newest first. They are added as
+/// they are found, so that a search that is canceled still has a result.
 async fn find_reads(
     files: Files,
     report: &Report,
@@ -281,29 +312,29 @@ async fn find_reads(
     reads: &mut Reads,
 ) -> Result<(), Status> {
     let audit = files.audit.clone();
-    spawn_blocking(move || audit.sync())
-        .await
-        .map_err(|error| Status::internal(error.to_string()))??;
+    spawn_blocking(move || audit.sync()).await.map_err(internal)??;
 
-    let token = if let Subject::Token(id, _) = &report.subject { id } else { "" };
+    // If the subject is one token, ignore the identity's other logins. An empty ID matches them all.
+    let token_id = if let Subject::Token(id, _) = &report.subject { id } else { "" };
     let mut request = v1::AuditPageRequest {
         log: "reads".to_owned(),
         filter: Some(v1::AuditFilter { who, since: report.since.nanos(), ..Default::default() }),
         from: u64::MAX,
         backwards: true,
-        limit: 1_000,
+        limit: AUDIT_PAGE_RECORDS,
         ..Default::default()
     };
 
     loop {
         let page = files.page(request.clone(), is_root).await?;
-        let records = page.records.into_iter();
-        let matching = records.filter(|record| record.outcome == 0 && record.login.contains(token));
+        let succeeded = page.records.into_iter().filter(|record| record.outcome == 0);
+        let matching = succeeded.filter(|record| record.login.contains(token_id));
         for object in matching.flat_map(|record| record.objects) {
             reads.entry(object.id).or_default().insert(object.version);
         }
 
-        if page.next < page.first.max(1) {
+        let is_exhausted = page.next < page.first.max(1);
+        if is_exhausted {
             return Ok(());
         }
         request.from = page.next;
@@ -359,27 +390,14 @@ fn encode_entry(
 ) -> v1::ExposureItem {
     let item = &entry.item;
     let id = item.secret();
-    let read = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
+    let read_versions = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
 
-    let mut holders: Vec<_> = entry.holders.iter().collect();
-    // A volume's files are worth a mention only where no program is listed for them.
-    let programs = entry.holders.iter().filter(|(_, holder)| holder.kind != HolderKind::Volume);
-    let in_use: BTreeSet<_> = programs.map(|(service, holder)| (service, holder.node)).collect();
-    holders.retain(|(service, holder)| {
-        holder.kind != HolderKind::Volume || !in_use.contains(&(service, holder.node))
-    });
-    let holder_count = saturate(holders.len());
+    let holders = listed_holders(entry);
+    let named = holders.iter().take(HOLDERS_NAMED_MAX);
+    let descriptions =
+        named.map(|(service, holder)| describe_holder(state, permissions, service, holder));
 
-    let holders = holders.into_iter().take(HOLDERS_NAMED_MAX).map(|(service, holder)| {
-        let node = state.node_name(holder.node);
-        let name = if holder.kind == HolderKind::Volume { service } else { &holder.name };
-        if permissions.may(Verb::See, Kind::Service, service) {
-            format!("{} {name} on {node}", holder.kind)
-        } else {
-            "(hidden from you)".to_owned()
-        }
-    });
-
+    // The rotation of a closed item's secret no longer concerns the case.
     let secret = id.filter(|_| !item.state.is_closed()).and_then(|id| state.secrets().get(id));
     let rotation = secret.and_then(|secret| secret.rotation());
     let failure = rotation.and_then(|rotation| rotation.failure.clone());
@@ -391,9 +409,12 @@ fn encode_entry(
         state: item.state.to_wire(),
         reason: permissions.reason_text(&item.reason).to_owned(),
         versions: item.versions.clone(),
-        read_versions: read.copied().filter(|number| item.versions.contains(number)).collect(),
-        holders: holders.collect(),
-        holder_count,
+        read_versions: read_versions
+            .copied()
+            .filter(|number| item.versions.contains(number))
+            .collect(),
+        holders: descriptions.collect(),
+        holder_count: saturate(holders.len()),
         closed: item.closed.as_deref().map(encode_signature),
         remedy: entry.remedy.clone(),
         next_step: entry.next_step.map_or_default(|step| step.to_wire()),
@@ -406,11 +427,31 @@ fn encode_entry(
     }
 }
 
+/// Returns an entry's holders with their services. A volume is left out on each node where a program
+/// that uses it is listed.
+fn listed_holders(entry: &Entry) -> Vec<&(String, Holder)> {
+    let programs = entry.holders.iter().filter(|(_, holder)| holder.kind != HolderKind::Volume);
+    let in_use: BTreeSet<_> = programs.map(|(service, holder)| (service, holder.node)).collect();
+    let listed = entry.holders.iter().filter(|(service, holder)| {
+        holder.kind != HolderKind::Volume || !in_use.contains(&(service, holder.node))
+    });
+    listed.collect()
+}
+
+fn describe_holder(
+    state: &State,
+    permissions: &Permissions,
+    service: &str,
+    holder: &Holder,
+) -> String {
+    if !permissions.may(Verb::See, Kind::Service, service) {
+        return "(hidden from you)".to_owned();
+    }
+    let name = if holder.kind == HolderKind::Volume { service } else { &holder.name };
+    format!("{} {name} on {}", holder.kind, state.node_name(holder.node))
+}
+
 fn encode_signature(signature: &Signature) -> v1::ExposureSignature {
     let Signature { by, at, note } = signature.clone();
     v1::ExposureSignature { by, at: nanos(at), note }
-}
-
-fn timestamp(nanos: i64) -> Timestamp {
-    Timestamp::from_nanos(nanos.try_into().unwrap_or(0))
 }

@@ -1,10 +1,10 @@
 //! Describes the holders of each version, limited to what the caller may see.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::access::{Kind, Permissions, Verb};
-use coffer_core::id::ObjectId;
+use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::limits::HOLDERS_SHOWN_MAX;
 use coffer_core::number::saturate;
 use coffer_core::secret::canary::CanaryResult;
@@ -15,7 +15,7 @@ use coffer_core::service::holder::{Cause, HolderState};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
 use coffer_core::service::volume::ReportedHolder;
-use coffer_core::state::{ChangeState, Holder, State, Verdict};
+use coffer_core::state::{Holder, State, Verdict};
 use coffer_proto::v1::{self, HeldCertificates};
 
 use crate::api::convert::{merge_holders, nanos};
@@ -37,50 +37,17 @@ pub(super) fn add_holder_details(
     value: &mut v1::Secret,
 ) {
     let groups = state.holders(object);
-    let holders = || {
-        groups
-            .iter()
-            .flat_map(|(service, group)| group.holders.iter().map(move |holder| (service, holder)))
-    };
-
-    let counts = holders().flat_map(|(service, holder)| {
-        holder.held.iter().map(|version| v1::Holder {
-            version: *version,
-            service: service.clone(),
-            tasks: (holder.kind == HolderKind::Task).into(),
-            containers: (holder.kind == HolderKind::Container).into(),
-            units: (holder.kind == HolderKind::Unit).into(),
-            is_volume: holder.kind == HolderKind::Volume,
-            states: holder
-                .is_counted()
-                .then(|| (holder.state.as_str().to_owned(), 1))
-                .into_iter()
-                .collect(),
-        })
-    });
-    let counts = merge_holders(permissions, counts);
-
-    for (_, holder) in holders().filter(|(_, holder)| holder.is_counted()) {
-        let is_exempt = matches!(holder.cause, Some(Cause::Exempt(_)));
-        let state = if is_exempt { "pinned" } else { holder.state.as_str() };
-        let unobserved = (holder.cause == Some(Cause::Unobserved)).then_some("unobserved");
-        for key in unobserved.into_iter().chain([state]) {
-            *value.holder_states.entry(key.to_owned()).or_default() += 1;
-        }
+    let mut holders = Vec::new();
+    for (service, group) in &groups {
+        holders.extend(group.holders.iter().map(|holder| (service.as_str(), holder)));
     }
 
-    let mut lagging: Vec<_> = holders()
-        .filter(|(_, holder)| holder.is_pending() || holder.state == HolderState::Stale)
-        .collect();
-    lagging.sort_by_key(|(_, holder)| {
-        Reverse((holder.has_failed(), holder.is_pending(), holder.state))
-    });
-    let describe = |(service, holder): (&String, _)| {
-        lagging_holder(state, holder, permissions.may(Verb::See, Kind::Service, service))
-    };
-    value.lagging = lagging.into_iter().take(HOLDERS_SHOWN_MAX).map(describe).collect();
-
-    if let Some((rotation, cause)) = value.rotation.as_mut().zip(state.round_waits_for(object)) {
+    value.holder_states = count_states(holders.iter().map(|(_, holder)| *holder));
+    value.lagging = lagging_holders(state, permissions, &holders);
+    value.canary = canary(state, permissions, object);
+    if let Some(rotation) = &mut value.rotation
+        && let Some(cause) = state.round_waits_for(object)
+    {
         permissions.visible_reason(&cause).clone_into(&mut rotation.waits_for);
     }
 
@@ -88,30 +55,68 @@ pub(super) fn add_holder_details(
     value.verdict = Some(describe_verdict(state, permissions, &verdict));
     value.blind_spots = verdict.blind_spots;
 
-    if counts.len() > HOLDERS_SHOWN_MAX {
+    let counts = holders.iter().flat_map(|(service, holder)| {
+        holder.held.iter().map(move |version| count_holder(service, holder, *version))
+    });
+    let totals = merge_holders(permissions, counts);
+    if totals.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }
-    value.holders = counts.take(HOLDERS_SHOWN_MAX).collect();
-    value.canary = canary(state, permissions, object);
+    value.holders = totals.take(HOLDERS_SHOWN_MAX).collect();
 }
 
-fn describe_verdict(state: &State, permissions: &Permissions, verdict: &Verdict) -> v1::Verdict {
-    let change_state = match verdict.state {
-        ChangeState::Done => v1::ChangeState::Done,
-        ChangeState::Stale => v1::ChangeState::Stale,
-        ChangeState::Unconfirmed => v1::ChangeState::Unconfirmed,
-        ChangeState::Waiting => v1::ChangeState::Waiting,
-        ChangeState::Blocked => v1::ChangeState::Blocked,
-        ChangeState::Failed => v1::ChangeState::Failed,
-    };
+/// Returns a single holder's contribution to the totals for its service and a version.
+fn count_holder(service: &str, holder: &Holder, version: u32) -> v1::Holder {
+    let mut count = v1::Holder { version, service: service.to_owned(), ..v1::Holder::default() };
+    match holder.kind {
+        HolderKind::Task => count.tasks = 1,
+        HolderKind::Container => count.containers = 1,
+        HolderKind::Unit => count.units = 1,
+        HolderKind::Volume => count.is_volume = true,
+    }
+    if holder.is_counted() {
+        count.states.insert(holder.state.as_str().to_owned(), 1);
+    }
+    count
+}
 
+/// Counts holders by their state. An unobserved holder is counted both as that and by its state.
+fn count_states<'a>(holders: impl Iterator<Item = &'a Holder>) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
+    for holder in holders.filter(|holder| holder.is_counted()) {
+        let is_exempt = matches!(holder.cause, Some(Cause::Exempt(_)));
+        let state = if is_exempt { "pinned" } else { holder.state.as_str() };
+        *counts.entry(state.to_owned()).or_default() += 1;
+        if holder.cause == Some(Cause::Unobserved) {
+            *counts.entry("unobserved".to_owned()).or_default() += 1;
+        }
+    }
+    counts
+}
+
+/// Describes the holders that do not use the current version, the most serious first.
+fn lagging_holders(
+    state: &State,
+    permissions: &Permissions,
+    holders: &[(&str, &Holder)],
+) -> Vec<v1::LaggingHolder> {
+    let mut lagging = holders.to_vec();
+    lagging.retain(|(_, holder)| holder.is_pending() || holder.state == HolderState::Stale);
+    lagging.sort_by_key(|(_, holder)| {
+        Reverse((holder.has_failed(), holder.is_pending(), holder.state))
+    });
+    let shown = lagging.into_iter().take(HOLDERS_SHOWN_MAX);
+    shown.map(|(service, holder)| lagging_holder(state, permissions, service, holder)).collect()
+}
+
+/// Converts a verdict, leaving out the objects and volumes that the caller may not see.
+fn describe_verdict(state: &State, permissions: &Permissions, verdict: &Verdict) -> v1::Verdict {
     let mut rollbacks = Vec::new();
     for (id, version) in &verdict.rollbacks {
         if let Some((class, name)) = visible_name(state, permissions, *id) {
-            let name = name.to_owned();
             rollbacks.push(v1::SuggestedRollback {
                 class: class.to_wire(),
-                name,
+                name: name.to_owned(),
                 version: *version,
             });
         }
@@ -120,10 +125,11 @@ fn describe_verdict(state: &State, permissions: &Permissions, verdict: &Verdict)
 
     let paused_volume = verdict.paused_volume.clone();
     v1::Verdict {
-        state: change_state.into(),
-        holder: verdict.holder.as_ref().map(|(service, holder)| {
-            lagging_holder(state, holder, permissions.may(Verb::See, Kind::Service, service))
-        }),
+        state: verdict.state.to_wire(),
+        holder: verdict
+            .holder
+            .as_ref()
+            .map(|(service, holder)| lagging_holder(state, permissions, service, holder)),
         rollbacks,
         paused_volume: paused_volume
             .filter(|name| permissions.may(Verb::See, Kind::Service, name))
@@ -143,9 +149,14 @@ fn visible_name<'a>(
     })
 }
 
-fn lagging_holder(state: &State, holder: &Holder, is_visible: bool) -> v1::LaggingHolder {
+fn lagging_holder(
+    state: &State,
+    permissions: &Permissions,
+    service: &str,
+    holder: &Holder,
+) -> v1::LaggingHolder {
     let Holder { kind, name, node, .. } = holder;
-    let (description, reason) = if is_visible {
+    let (description, reason) = if permissions.may(Verb::See, Kind::Service, service) {
         (format!("{kind} {name} on {}", state.node_name(*node)), holder.reason())
     } else {
         (format!("a {kind}"), "it belongs to a service that you may not see".to_owned())
@@ -159,10 +170,11 @@ fn lagging_holder(state: &State, holder: &Holder, is_visible: bool) -> v1::Laggi
     }
 }
 
+/// Describes the canary that is running, or else the outcome of the last one.
 fn canary(state: &State, permissions: &Permissions, object: &Secret) -> Option<v1::Canary> {
     if let Some(version) = object.canary_version() {
-        let state = v1::CanaryState::Running.into();
-        return Some(v1::Canary { version, state, ..v1::Canary::default() });
+        let running = v1::CanaryState::Running.into();
+        return Some(v1::Canary { version, state: running, ..v1::Canary::default() });
     }
 
     let outcome = state.canary_outcome(object.id)?;
@@ -180,9 +192,12 @@ fn canary(state: &State, permissions: &Permissions, object: &Secret) -> Option<v
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
 
-    let state = outcome.result.to_wire();
-    let ended_at = nanos(outcome.ended_at);
-    Some(v1::Canary { version: outcome.version, state, reason, ended_at })
+    Some(v1::Canary {
+        version: outcome.version,
+        state: outcome.result.to_wire(),
+        reason,
+        ended_at: nanos(outcome.ended_at),
+    })
 }
 
 /// Lists held versions, omitting the names of objects that the caller may not see.
@@ -214,62 +229,86 @@ pub(super) fn add_volume_holders(
     status.verdict = Some(describe_verdict(state, permissions, &verdict));
     status.blind_spots = verdict.blind_spots;
 
-    let has_certificates =
-        service.spec.task.has_roots || !service.spec.task.certificates.is_empty();
-    let mut versions = 0;
-    let certified = state
-        .task_certificates(service)
-        .flat_map(|certificate| state.certificate_holders(&certificate, state.clock().secs()));
-    let stale_certificates: BTreeSet<_> = certified
+    let stale = holders_of_stale_certificates(state, service);
+    let mut held_count = 0;
+    for (node, usage) in state.volume_uses(name) {
+        for reported in &usage.holders {
+            held_count += reported.held.len();
+            if status.holders.len() >= VOLUME_HOLDERS_SHOWN_MAX || held_count > HELD_SHOWN_MAX {
+                status
+                    .blind_spots
+                    .push(format!("only {} holders are listed", status.holders.len()));
+                return;
+            }
+
+            let host = state.node_name(node);
+            for problem in variable_problems(reported, permissions.may_see_contents(service)) {
+                status.warnings.push(format!("container {} on {host} {problem}", reported.name));
+            }
+
+            let key = (node, reported.name.clone());
+            let holder = assessed.get(&key);
+            let is_stale = stale.contains(&key);
+            status.holders.push(v1::VolumeHolder {
+                state: holder.map_or_default(|holder| holder.state.to_wire()),
+                reason: holder.map_or_default(Holder::reason),
+                is_pending: holder.is_some_and(Holder::is_pending),
+                node_hostname: host,
+                ..describe_report(state, permissions, service, &usage.shown, reported, is_stale)
+            });
+        }
+    }
+}
+
+/// Returns the nodes and names of the programs that still use one of a volume's old certificates.
+fn holders_of_stale_certificates(state: &State, volume: &Service) -> BTreeSet<(NodeId, String)> {
+    state
+        .task_certificates(volume)
+        .flat_map(|certificate| state.certificate_holders(&certificate, state.clock().secs()))
         .filter(|holder| holder.state == HolderState::Stale)
         .map(|holder| (holder.node, holder.name))
-        .collect();
-    let uses = state.volume_uses(name);
-    for (node, published, reported) in uses.flat_map(|(node, usage)| {
-        usage.holders.iter().map(move |reported| (node, &usage.shown, reported))
-    }) {
-        versions += reported.held.len();
-        if status.holders.len() >= VOLUME_HOLDERS_SHOWN_MAX || versions > HELD_SHOWN_MAX {
-            status.blind_spots.push(format!("only {} holders are listed", status.holders.len()));
-            break;
-        }
-        let mut in_use = BTreeSet::from_iter(HeldVersion::in_use(&reported.held, &reported.opened));
-        // A program keeps what it read from a file that the volume no longer has.
-        in_use.extend(reported.opened.iter().filter(|held| state.any_value(held.object).is_some()));
-        let (certificates, held): (Vec<HeldVersion>, Vec<_>) =
-            in_use.iter().partition(|held| held.object == service.id.object());
-        let holder = assessed.get(&(node, reported.name.clone()));
-        // The list of variables is reported like a certificate.
-        let is_published =
-            reported.has_old_variables || certificates.iter().all(|held| published.contains(held));
-        let certificates = match is_published {
-            _ if certificates.is_empty() || !has_certificates => HeldCertificates::Unspecified,
-            true if !stale_certificates.contains(&(node, reported.name.clone())) => {
-                HeldCertificates::Current
-            }
-            _ => HeldCertificates::Outdated,
-        };
-        let is_outdated = |held: &&HeldVersion| {
-            !state.any_value(held.object).is_some_and(|object| service.expects(object, held))
-        };
-        let outdated = held.iter().filter(is_outdated).count()
-            + usize::from(certificates == HeldCertificates::Outdated);
-        for problem in variable_problems(reported, permissions.may_see_contents(service)) {
-            let host = state.node_name(node);
-            status.warnings.push(format!("container {} on {host} {problem}", reported.name));
-        }
-        status.holders.push(v1::VolumeHolder {
-            outdated: saturate(outdated),
-            state: holder.map_or_default(|holder| holder.state.to_wire()),
-            reason: holder.map_or_default(Holder::reason),
-            is_pending: holder.is_some_and(Holder::is_pending),
-            node_hostname: state.node_name(node),
-            kind: reported.kind.to_wire(),
-            name: reported.name.clone(),
-            held: held_versions(state, permissions, &held),
-            certificates: certificates.into(),
-            on_rotation: reported.on_rotation.to_wire(),
-        });
+        .collect()
+}
+
+/// Describes what a container or unit holds. `published` is what the volume shows on its node.
+fn describe_report(
+    state: &State,
+    permissions: &Permissions,
+    volume: &Service,
+    published: &[HeldVersion],
+    reported: &ReportedHolder,
+    has_stale_certificate: bool,
+) -> v1::VolumeHolder {
+    let mut in_use = BTreeSet::from_iter(HeldVersion::in_use(&reported.held, &reported.opened));
+    // A program keeps what it read from a file that the volume no longer has.
+    in_use.extend(reported.opened.iter().filter(|held| state.any_value(held.object).is_some()));
+
+    // Certificates are reported as versions of the volume itself, and so is the list of variables.
+    let (certificates, values): (Vec<HeldVersion>, Vec<_>) =
+        in_use.iter().partition(|held| held.object == volume.id.object());
+    let is_published =
+        reported.has_old_variables || certificates.iter().all(|held| published.contains(held));
+    let has_certificates = volume.spec.task.has_roots || !volume.spec.task.certificates.is_empty();
+    let certificate_state = if certificates.is_empty() || !has_certificates {
+        HeldCertificates::Unspecified
+    } else if is_published && !has_stale_certificate {
+        HeldCertificates::Current
+    } else {
+        HeldCertificates::Outdated
+    };
+
+    let outdated_values = values.iter().filter(|held| {
+        state.any_value(held.object).is_none_or(|object| !volume.expects(object, held))
+    });
+    let outdated_certificates = usize::from(certificate_state == HeldCertificates::Outdated);
+    v1::VolumeHolder {
+        outdated: saturate(outdated_values.count() + outdated_certificates),
+        kind: reported.kind.to_wire(),
+        name: reported.name.clone(),
+        held: held_versions(state, permissions, &values),
+        certificates: certificate_state.into(),
+        on_rotation: reported.on_rotation.to_wire(),
+        ..v1::VolumeHolder::default()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Converts identities, groups and bindings to and from API messages.
 
-use std::fmt::Display;
-
 use coffer_core::access::{
     Binding, FOREVER, IdentityChange, IdentityName, IssuerName, JwtLogin, Kind, Login, Names,
     Permissions, RequiredPermission, Role, Token, TokenDigest, Verb,
@@ -17,11 +15,7 @@ use coffer_proto::v1;
 use tonic::Status;
 
 use crate::api::convert::nanos;
-use crate::api::errors::OrStatus as _;
-
-pub(super) fn invalid(error: impl Display) -> Status {
-    Status::invalid_argument(error.to_string())
-}
+use crate::api::errors::{OrStatus as _, invalid};
 
 pub(super) fn name_from(text: &str) -> Result<IdentityName, Status> {
     IdentityName::parse(text).map_err(invalid)
@@ -151,10 +145,9 @@ pub(super) fn encode_identity(
     name: &IdentityName,
     now: Timestamp,
 ) -> Option<v1::Identity> {
-    let is_visible = |binding: &&Binding| {
+    let bindings = state.policy().bindings_of(name.as_str()).iter().filter(|binding| {
         now < binding.until && permissions.may(Verb::See, Kind::Access, binding.names.as_str())
-    };
-    let bindings = state.policy().bindings_of(name.as_str()).iter().filter(is_visible);
+    });
     let identity = state.policy().identity(name.as_str());
     let message = v1::Identity {
         name: name.to_string(),
@@ -163,10 +156,13 @@ pub(super) fn encode_identity(
         ..v1::Identity::default()
     };
 
-    let can_see_all = permissions.may(Verb::See, Kind::Access, "*");
-    let Some(identity) = identity.filter(|_| can_see_all) else {
-        let is_listed = !message.bindings.is_empty() || can_see_all && !name.is_built_in();
-        return is_listed.then_some(message);
+    let has_bindings = !message.bindings.is_empty();
+    if !permissions.may(Verb::See, Kind::Access, "*") {
+        return has_bindings.then_some(message);
+    }
+    let Some(identity) = identity else {
+        // A built-in group always exists, so it is listed only if it has been granted something.
+        return (has_bindings || !name.is_built_in()).then_some(message);
     };
 
     let sessions = state.policy().sessions_of(identity, now);

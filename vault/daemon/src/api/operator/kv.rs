@@ -12,12 +12,13 @@ use coffer_core::secret::{Class, Secret, VersionLimit, fields};
 use coffer_core::state::State;
 use coffer_core::state::command::Refusal;
 use coffer_core::time::Timestamp;
-use coffer_manager::{CallError, KvChange, KvWrite, Manager, RequestContext};
+use coffer_manager::{CallError, Changed, KvChange, KvWrite, Manager, RequestContext};
 use coffer_proto::v1;
 use coffer_raft::Freshness;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use crate::api::convert::{self, nanos, request_context};
+use crate::api::Reply;
+use crate::api::convert::{self, nanos, non_zero, request_context, timestamp};
 use crate::api::errors::{OrStatus as _, refusal_status};
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
@@ -25,11 +26,9 @@ use crate::node::Daemon;
 /// The maximum number of read attempts if the secret keeps changing.
 const READ_ATTEMPTS: usize = 10;
 
-type Reply<T> = Result<Response<T>, Status>;
-
 impl v1::kv_server::Kv for Daemon {
     async fn get(&self, request: Request<v1::KvGetRequest>) -> Reply<v1::KvValue> {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let name = kv::parse_path(&request.get_ref().path).map_err(kv::as_missing).or_status()?;
         let (manager, view, permissions) = self.view_for(&request).await?;
         let state = &view.state;
@@ -42,25 +41,27 @@ impl v1::kv_server::Kv for Daemon {
 
         let number = request.get_ref().version;
         let mut result = read(&manager, &context, state, &permissions, &name, number).await;
+
         // A version may be deleted or pruned before its read is logged. The secret itself may still
         // exist, so look again instead of reporting that nothing is there.
-        for attempt in 1.. {
-            let Err(CallError::Refused(Refusal::NoVersion { .. } | Refusal::VersionNeeded { .. })) =
-                result
-            else {
-                break;
-            };
-            if attempt == READ_ATTEMPTS {
+        let mut attempts = 1;
+        while let Err(CallError::Refused(
+            Refusal::NoVersion { .. } | Refusal::VersionNeeded { .. },
+        )) = result
+        {
+            if attempts == READ_ATTEMPTS {
                 return Err(refusal_status(&Refusal::NumberTaken));
             }
-            let state = Box::pin(manager.read()).await?.state;
-            result = Box::pin(read(&manager, &context, &state, &permissions, &name, number)).await;
+            attempts += 1;
+
+            let latest = Box::pin(manager.read()).await?.state;
+            result = Box::pin(read(&manager, &context, &latest, &permissions, &name, number)).await;
         }
         Ok(Response::new(result?))
     }
 
     async fn put(&self, request: Request<v1::KvPutRequest>) -> Reply<v1::KvValue> {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let v1::KvPutRequest { path, data, cas, merge, origin } = request.into_inner();
         let object =
             fields::parse_object(Plaintext::new(data).expose()).map_err(RequestError::from)?;
@@ -70,36 +71,20 @@ impl v1::kv_server::Kv for Daemon {
         let write =
             KvWrite { object, cas, is_patch: merge, imported: origin.map(parse_imported_version) };
         let prepare = |state: &State, key| manager.prepare_put(state, key, &write);
-        let changed = match manager.change_key(context, Verb::Write, &name, prepare).await? {
-            KvChange::Applied(changed) => changed,
+        let stored = match manager.change_key(context, Verb::Write, &name, prepare).await? {
+            KvChange::Applied(changed) => describe_written(&manager, changed).await,
             KvChange::Skipped(state) => {
                 let secret = state.secrets().by_name(&name.folded());
-                let described =
+                let current =
                     secret.and_then(|secret| describe(&manager, &state, secret, secret.current()));
-                return described
-                    .map(Response::new)
-                    .ok_or_else(|| refusal_status(&not_found_error(&name)));
+                current.ok_or_else(|| not_found_error(&name)).or_status()?
             }
         };
-
-        // The write has succeeded, even if its version can no longer be looked up.
-        let id = changed.objects[0];
-        let number = changed.numbers[0];
-        let view =
-            manager.consensus().read_with_freshness(Freshness::AtLeast(changed.index)).await.ok();
-        let described = view.and_then(|view| {
-            describe(&manager, &view.state, view.state.secrets().get(id)?, number)
-        });
-
-        let mut response = described.unwrap_or_default();
-        let fallback =
-            || v1::KvVersion { number, created_at: nanos(manager.now()), ..Default::default() };
-        response.version.get_or_insert_with(fallback).is_readable = true;
-        Ok(Response::new(response))
+        Ok(Response::new(stored))
     }
 
     async fn mark(&self, request: Request<v1::KvMarkRequest>) -> Reply<v1::ChangeResponse> {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let request = request.into_inner();
         let mark = match request.mark() {
             v1::KvMark::Delete => Mark::Delete,
@@ -112,11 +97,14 @@ impl v1::kv_server::Kv for Daemon {
 
         let prepare = |state: &State, key: Key| {
             let Some(secret) = state.secrets().get(key.id) else { return Ok(None) };
-            let is_requested = |number: &u32| {
-                requested.contains(number) || requested.is_empty() && *number == secret.current()
-            };
-            let numbers: Vec<_> =
-                secret.versions.iter().map(|version| version.number).filter(is_requested).collect();
+            let mut numbers: Vec<_> =
+                secret.versions.iter().map(|version| version.number).collect();
+            // A request without version numbers means the current version.
+            if requested.is_empty() {
+                numbers.retain(|number| *number == secret.current());
+            } else {
+                numbers.retain(|number| requested.contains(number));
+            }
             Ok((!numbers.is_empty()).then_some(KvAction::Mark(key, mark, numbers)))
         };
         let change = self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?;
@@ -149,17 +137,15 @@ impl v1::kv_server::Kv for Daemon {
         &self,
         request: Request<v1::KvConfigureRequest>,
     ) -> Reply<v1::ChangeResponse> {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let v1::KvConfigureRequest { path, settings, labels, merge, label_rm } =
             request.into_inner();
         let label_rm = BTreeSet::from_iter(label_rm);
         let name = kv::parse_path(&path).or_status()?;
         let rules = rules_change(settings)?;
-        let labels = labels
-            .map(|message| Labels::parse(message.labels))
-            .transpose()
-            .map_err(RequestError::from)?;
+        let labels = convert::parse_labels(labels)?;
 
+        // Merge in here, so that a retry starts from the labels that the secret has by then.
         let prepare = |state: &State, key: Key| {
             let labels = if merge {
                 let secret = state.secrets().get(key.id);
@@ -175,7 +161,7 @@ impl v1::kv_server::Kv for Daemon {
     }
 
     async fn remove(&self, request: Request<v1::KvPath>) -> Reply<v1::ChangeResponse> {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let name = kv::parse_path(&request.get_ref().path).or_status()?;
         let prepare = |_: &State, key: Key| Ok(key.seen.is_some().then_some(KvAction::Remove(key)));
         let change = self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?;
@@ -275,11 +261,30 @@ fn describe(manager: &Manager, state: &State, secret: &Secret, number: u32) -> O
     })
 }
 
+/// Describes the version that a write has created. The write has succeeded even if its version can
+/// no longer be looked up, so this never fails.
+async fn describe_written(manager: &Manager, changed: Changed) -> v1::KvValue {
+    let id = changed.objects[0];
+    let number = changed.numbers[0];
+    let view =
+        manager.consensus().read_with_freshness(Freshness::AtLeast(changed.index)).await.ok();
+    let described =
+        view.and_then(|view| describe(manager, &view.state, view.state.secrets().get(id)?, number));
+
+    let mut value = described.unwrap_or_default();
+    let version = value.version.get_or_insert_with(|| v1::KvVersion {
+        number,
+        created_at: nanos(manager.now()),
+        ..Default::default()
+    });
+    version.is_readable = true;
+    value
+}
+
 fn parse_imported_version(version: v1::KvVersion) -> (u32, Origin) {
     let v1::KvVersion { number, created_at, deleted_at, is_destroyed, .. } = version;
-    let time = |ns| Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0));
-    let deleted_at = (deleted_at != 0).then(|| time(deleted_at));
-    (number, Origin { created_at: time(created_at), deleted_at, is_destroyed })
+    let deleted_at = non_zero(deleted_at).map(timestamp);
+    (number, Origin { created_at: timestamp(created_at), deleted_at, is_destroyed })
 }
 
 fn version(status: VersionStatus, now: Timestamp) -> v1::KvVersion {

@@ -10,6 +10,7 @@ use coffer_proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
+use crate::api::Reply;
 use crate::api::convert::{self, Page};
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
@@ -39,11 +40,11 @@ pub(super) async fn list(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::ListSecretsRequest>,
-) -> Result<Response<v1::ListSecretsResponse>, Status> {
+) -> Reply<v1::ListSecretsResponse> {
+    // This future does nothing until the request has been validated.
     let view_future = daemon.view_for(&request);
     let request = request.into_inner();
-    let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
-    let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
+    let filters = parse_filters(class, &request.filters)?;
     let folder = parse_folder(&request)?;
 
     let (manager, view, permissions) = view_future.await?;
@@ -60,8 +61,14 @@ pub(super) async fn list(
     };
 
     let (mut values, next) = page.finish();
+    // Drop the placeholders for subfolders.
     values.retain(|value| value.spec.is_some());
     Ok(Response::new(v1::ListSecretsResponse { values, folders, next, index: view.state.index() }))
+}
+
+pub(super) fn parse_filters(class: Class, filters: &[v1::Filter]) -> Result<Filters, RequestError> {
+    let pairs = filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
+    Ok(Filters::parse(class, pairs)?)
 }
 
 fn parse_folder(request: &v1::ListSecretsRequest) -> Result<Option<&str>, Status> {
@@ -114,7 +121,7 @@ impl Listing<'_> {
     /// subfolders.
     async fn list_folder(&self, folder: &str) -> Result<(Page<v1::Secret>, Vec<String>), Status> {
         let after = &self.request.after;
-        let (_, limit) = convert::page(self.request.limit, "");
+        let limit = convert::page_size(self.request.limit);
         let mut page = Page::new(limit);
         let mut folders = Vec::new();
         for key in self.state.entries(self.permissions, self.class, folder, after, limit + 1) {
@@ -129,7 +136,9 @@ impl Listing<'_> {
             if !was_added {
                 break;
             }
-            folders.extend(object.is_none().then_some(name));
+            if object.is_none() {
+                folders.push(name);
+            }
         }
         Ok((page, folders))
     }

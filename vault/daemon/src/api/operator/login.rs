@@ -26,10 +26,10 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::api_port::client_ca;
-use super::identities::{invalid, name_from};
+use super::identities::name_from;
 use super::trust;
-use crate::api::convert::nanos;
-use crate::api::errors::OrStatus as _;
+use crate::api::convert::{nanos, non_empty, non_zero};
+use crate::api::errors::{OrStatus as _, invalid};
 
 /// The port of a login line whose address has none, while the API port is off.
 const USUAL_API_PORT: u16 = 2376;
@@ -136,6 +136,7 @@ enum Progress {
     },
 }
 
+/// Logs in with whichever credential the request has, and describes the new session.
 pub(super) async fn log_in(
     manager: &Manager,
     context: RequestContext,
@@ -151,25 +152,24 @@ pub(super) async fn log_in(
         }
     };
 
+    // The session is in the local state only once its log entry has been applied here.
     let view = manager.read_as(Freshness::AtLeast(index)).await?;
     let permissions = view.state.policy().permissions_of_key(&key, manager.now());
     permissions.require_login().or_status()?;
 
     let port = manager.metrics().clients.port();
     Ok(v1::LoginResponse {
-        identity: permissions
-            .identity()
-            .map_or_else(String::new, |identity| identity.name.to_string()),
+        identity: permissions.identity().map_or_default(|identity| identity.name.to_string()),
         session_until: permissions.session().map_or(0, |session| nanos(session.until)),
         docker_ca: client_ca(manager, &view.state),
-        other_addrs: port.map_or_else(Vec::new, |port| {
-            other_manager_addrs(&view.state, manager, port.addr.port())
-        }),
+        other_addrs: port
+            .map_or_default(|port| other_manager_addrs(&view.state, manager, port.addr.port())),
         pending_delay_secs: None,
     })
 }
 
-/// Verifies the credentials and creates a session.
+/// Verifies the credential and creates a session. If a request has several credentials, the first
+/// of these is used: an access token, an OIDC grant, a JWT, an SSH signature.
 async fn create_session(
     manager: &Manager,
     context: RequestContext,
@@ -177,8 +177,10 @@ async fn create_session(
     request: v1::LoginRequest,
 ) -> Result<Progress, Status> {
     let [code, jwt, token] = [request.code, request.jwt, request.token].map(Zeroizing::new);
-    let code = (!code.is_empty()).then(|| login::parse_code(&code).ok_or(login::LoginLineError));
-    let code = code.transpose().map_err(invalid)?;
+    let invitation = match non_empty(&code) {
+        Some(code) => Some(login::parse_code(code).ok_or_else(|| invalid(login::LoginLineError))?),
+        None => None,
+    };
 
     if !token.is_empty() {
         let token = AccessToken::parse(&token).map_err(invalid)?;
@@ -190,28 +192,13 @@ async fn create_session(
     let jwt_request = JwtRequest {
         session: key,
         identity: identity.as_ref(),
-        code: code.as_ref().map(|code| manager.code_digest(code)),
+        code: invitation.as_ref().map(|code| manager.code_digest(code)),
         id: ObjectId::from_entropy(entropy::random()),
     };
 
     if let Some(grant) = request.oidc {
-        let state = manager.read().await?.state;
-        let attempt = oidc_attempt(&state, &context, &grant.provider)?;
-        let port = u16::try_from(grant.redirect_port).map_err(invalid)?;
-        let grant = OidcGrant {
-            code: grant.code.into(),
-            verifier: grant.pkce_verifier.into(),
-            redirect_port: (port != 0).then_some(port),
-        };
-        let logging_in = manager.log_in_by_oidc(context, attempt, &grant, &jwt_request);
-        return match Box::pin(logging_in).await {
-            Err(JwtLoginError::Pending { slows_down }) if port == 0 => {
-                Ok(Progress::Pending { slows_down })
-            }
-            outcome => Ok(Progress::LoggedIn(outcome?)),
-        };
+        return log_in_by_oidc(manager, context, grant, &jwt_request).await;
     }
-
     if !jwt.is_empty() {
         let logging_in = manager.log_in_by_jwt(context, &jwt, &jwt_request, RateLimitKind::Logins);
         return Ok(Progress::LoggedIn(Box::pin(logging_in).await?));
@@ -228,7 +215,29 @@ async fn create_session(
     let signer = signer.map_err(|error| {
         ErrorReason::SshKeyRejected.attach(Status::permission_denied(error.to_string()))
     })?;
-    Ok(Progress::LoggedIn(manager.log_in(context, key, signer, code.as_ref()).await?))
+    Ok(Progress::LoggedIn(manager.log_in(context, key, signer, invitation.as_ref()).await?))
+}
+
+/// Redeems a grant from an OIDC provider. A grant without a redirect port belongs to a device flow,
+/// which the client polls until the user has approved it.
+async fn log_in_by_oidc(
+    manager: &Manager,
+    context: RequestContext,
+    grant: v1::OidcGrant,
+    request: &JwtRequest<'_>,
+) -> Result<Progress, Status> {
+    let state = manager.read().await?.state;
+    let attempt = oidc_attempt(&state, &context, &grant.provider)?;
+    let redirect_port = non_zero(u16::try_from(grant.redirect_port).map_err(invalid)?);
+    let grant =
+        OidcGrant { code: grant.code.into(), verifier: grant.pkce_verifier.into(), redirect_port };
+
+    match Box::pin(manager.log_in_by_oidc(context, attempt, &grant, request)).await {
+        Err(JwtLoginError::Pending { slows_down }) if redirect_port.is_none() => {
+            Ok(Progress::Pending { slows_down })
+        }
+        outcome => Ok(Progress::LoggedIn(outcome?)),
+    }
 }
 
 fn other_manager_addrs(state: &State, manager: &Manager, port: u16) -> Vec<String> {

@@ -36,8 +36,6 @@ const WORKER_LOGS_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum interval between scans of a service's tasks, however often the state changes.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
-/// The start of the error that lists the nodes whose logs are missing.
-const MISSING_NODES: &str = "logs from these nodes are missing because they are unreachable: ";
 
 pub(in crate::api) type Chunks = ReceiverStream<Result<LogsChunk, Status>>;
 type Sender = mpsc::Sender<Result<LogsChunk, Status>>;
@@ -58,24 +56,23 @@ pub(in crate::api) fn from_all_nodes(
         let view = output.manager.consensus().view();
         let leader = output.manager.consensus().raft_status().leader;
         let mut sources = JoinSet::new();
-        for node in
-            managers_to_query(&view.state, output.manager.node_id(), leader, service, range.follow)
-        {
+        let local_id = output.manager.node_id();
+        for node in managers_to_query(&view.state, local_id, leader, service, range.follow) {
             let manager = Arc::clone(&output.manager);
             let chunks = chunks.clone();
             sources.spawn(stream_remote(manager, node, service, range, chunks));
         }
         drop(view);
-        let local = stream_local(output, service, range, chunks.clone());
-        tokio::pin!(local);
+
         let mut missing = tokio::select! {
-            missing = &mut local => missing,
+            missing = stream_local(output, service, range, chunks.clone()) => missing,
             () = chunks.closed() => return,
         };
         while let Some(result) = sources.join_next().await {
             missing.extend(result.unwrap_or_default());
         }
-        report_missing(missing, &chunks).await;
+        let intro = "logs from these nodes are missing because they are unreachable: ";
+        report_missing(intro, missing, &chunks).await;
     };
     (ReceiverStream::new(receiver), work)
 }
@@ -91,7 +88,8 @@ pub(in crate::api) fn from_this_manager(
     let work = async move {
         let local = stream_local(output, service, range, chunks.clone());
         tokio::select! {
-            missing = local => report_missing(missing, &chunks).await,
+            // The requesting manager merges this list with others, and words the error.
+            missing = local => report_missing("", missing, &chunks).await,
             () = chunks.closed() => {}
         }
     };
@@ -99,11 +97,11 @@ pub(in crate::api) fn from_this_manager(
 }
 
 /// Ends the stream with an error if any nodes are missing, so that partial output does not look
-/// complete.
-async fn report_missing(missing: BTreeSet<String>, chunks: &Sender) {
+/// complete. Its message is `intro`, followed by the nodes.
+async fn report_missing(intro: &str, missing: BTreeSet<String>, chunks: &Sender) {
     if !missing.is_empty() {
         let nodes = missing.into_iter().collect::<Vec<_>>().join(", ");
-        let status = Status::unavailable(format!("{MISSING_NODES}{nodes}"));
+        let status = Status::unavailable(format!("{intro}{nodes}"));
         // The client may have disconnected.
         chunks.send(Err(ErrorReason::MissingLogs.attach(status))).await.ok();
     }
@@ -130,14 +128,14 @@ fn managers_to_query(
     state.managers().filter(|node| node.id != local_id).filter(is_needed).cloned().collect()
 }
 
-/// Streams the logs from another manager. Returns the nodes whose logs are missing.
+/// Streams the logs from another manager. Returns the nodes whose logs are missing, if any.
 async fn stream_remote(
     manager: Arc<Manager>,
     node: Arc<Node>,
     service: ServiceId,
     mut range: Range,
     chunks: Sender,
-) -> Vec<String> {
+) -> Option<String> {
     loop {
         let request = LogsRequest {
             reference: service.to_string(),
@@ -146,29 +144,29 @@ async fn stream_remote(
             since: saturate(range.since),
         };
         let call = peers::logs(manager.dialer(), node.id.as_str(), request);
-        let error = match timeout(WORKER_CALL_MAX, call).await {
-            Ok(Ok(stream)) => relay(stream, &mut range, &chunks).await.err(),
-            Ok(Err(status)) => Some(status),
-            Err(_) => Some(Status::deadline_exceeded("the request timed out")),
+        let outcome = match timeout(WORKER_CALL_MAX, call).await {
+            Ok(Ok(stream)) => relay(stream, &mut range, &chunks).await,
+            Ok(Err(status)) => Err(status),
+            Err(_) => Err(Status::deadline_exceeded("the request timed out")),
         };
 
-        let view = manager.consensus().view();
-        let service_exists = view.state.services().get(service.object()).is_some();
-        drop(view);
-        if chunks.is_closed() || range.follow && !service_exists {
-            return Vec::new();
+        if chunks.is_closed() {
+            return None;
         }
         if !range.follow {
-            let missing = error.map(|status| match ErrorReason::of(&status) {
-                Some(ErrorReason::MissingLogs) => status.message().replace(MISSING_NODES, ""),
+            let status = outcome.err()?;
+            return Some(match ErrorReason::of(&status) {
+                // The manager responded, and its message lists the workers that it cannot reach.
+                Some(ErrorReason::MissingLogs) => status.message().to_owned(),
                 _ => format!("{} ({})", node.hostname, status.message()),
             });
-            return missing.into_iter().collect();
         }
 
+        // A followed stream is retried for as long as the service exists.
+        manager.consensus().view().state.services().get(service.object())?;
         tokio::select! {
             () = sleep(RETRY_DELAY) => {}
-            () = chunks.closed() => return Vec::new(),
+            () = chunks.closed() => return None,
         }
     }
 }
@@ -207,7 +205,8 @@ async fn stream_local(
     let local_lines = local.stream_lines(range, tasks, lines);
     let forwarding = forward_lines(manager, receiver, &chunks);
     let worker_lines = stream_worker_logs(manager, broker, service, range, &chunks);
-    tokio::join!(local_lines, forwarding, worker_lines).2
+    let ((), (), missing) = tokio::join!(local_lines, forwarding, worker_lines);
+    missing
 }
 
 async fn forward_lines(manager: &Manager, mut lines: mpsc::Receiver<LogLine>, chunks: &Sender) {
@@ -223,7 +222,7 @@ async fn send_line(manager: &Manager, line: LogLine, chunks: &Sender) -> bool {
     let view = manager.consensus().view();
     let Some(task) = view.state.tasks().get(line.task) else { return true };
     let node = view.state.node(task.node);
-    let hostname = node.map_or_else(String::new, |node| node.hostname.clone());
+    let hostname = node.map_or_default(|node| node.hostname.clone());
     let chunk = LogsChunk { slot: task.slot, node_hostname: hostname, ..chunk(line) };
     drop(view);
     chunks.send(Ok(chunk)).await.is_ok()
@@ -266,21 +265,19 @@ async fn stream_worker_logs(
 
         let mut missing = BTreeSet::new();
         for ((node, since), tasks) in requests.unrequested(&view.state, service) {
+            // Past output comes through the leader, so other managers ask only for new lines.
             let resume_from = since.or_else(|| (!is_leader).then_some(started_at));
-            let requested_at = clock::now().nanos();
             let range = resume_from.map_or(range, |since| Range { tail: None, since, ..range });
+
+            let requested_at = clock::now().nanos();
             let query = LogQuery { tasks: tasks.clone(), range };
             if let Some(receiver) = broker.subscribe(node, query) {
                 requests.requested.extend(&tasks);
-                let listener = forward_worker_logs(
-                    Arc::clone(manager),
-                    receiver,
-                    tasks,
-                    range,
-                    chunks.clone(),
-                );
-                requests.responses.spawn(listener);
-            } else if let Some(node) = view.state.node(node).filter(|_| is_leader) {
+                let manager = Arc::clone(manager);
+                let forwarding =
+                    forward_worker_logs(manager, receiver, tasks, range, chunks.clone());
+                requests.responses.spawn(forwarding);
+            } else if is_leader && let Some(node) = view.state.node(node) {
                 missing.insert(node.hostname.clone());
             } else {
                 // The worker is connected to another manager, which is relaying its output. If it
@@ -294,6 +291,7 @@ async fn stream_worker_logs(
             return missing;
         }
 
+        // Scan again when the tasks change, a request ends, or a worker may have reconnected.
         let seen_index = view.state.workload_index();
         drop(view);
         sleep(SCAN_PAUSE).await;
@@ -321,8 +319,7 @@ struct WorkerRequests {
 
 struct WorkerResult {
     tasks: Vec<TaskId>,
-    /// The timestamp of the last line.
-    last: u64,
+    last_line_nanos: u64,
     is_complete: bool,
 }
 
@@ -359,18 +356,20 @@ impl WorkerRequests {
     /// Handles a finished request. If the node disconnected or did not know a task yet, the task is
     /// requested again.
     fn handle_result(&mut self, result: Option<WorkerResult>, state: &State) {
-        let Some(WorkerResult { tasks, last, is_complete }) = result else { return };
+        let Some(WorkerResult { tasks, last_line_nanos, is_complete }) = result else { return };
         for id in tasks {
             let has_ended = state.tasks().get(id).is_none_or(|task| task.status.state.has_ended());
             if is_complete && has_ended {
                 continue;
             }
             self.requested.remove(&id);
-            self.since.insert(id, last.saturating_add(1));
+            self.since.insert(id, last_line_nanos.saturating_add(1));
         }
     }
 }
 
+/// Forwards a worker's lines until its output ends or the client disconnects. Unless the logs are
+/// followed, there is a time limit for each line and for all of them.
 async fn forward_worker_logs(
     manager: Arc<Manager>,
     mut receiver: LogReceiver,
@@ -378,28 +377,27 @@ async fn forward_worker_logs(
     range: Range,
     chunks: Sender,
 ) -> WorkerResult {
-    let mut last_timestamp = range.since;
-    let until = Instant::now() + WORKER_LOGS_TIMEOUT;
+    let mut last_line_nanos = range.since;
+    let total_deadline = Instant::now() + WORKER_LOGS_TIMEOUT;
 
     loop {
-        let next = receiver.next();
-        let deadline = until.min(Instant::now() + WORKER_CALL_MAX);
-        let next = if range.follow { Ok(next.await) } else { timeout_at(deadline, next).await };
-        let Ok(Some(line)) = next else {
-            if range.follow {
-                // Avoid a tight retry loop when the worker has no output.
-                sleep(RETRY_DELAY).await;
-            }
-            return WorkerResult {
-                tasks,
-                last: last_timestamp,
-                is_complete: receiver.is_complete(),
-            };
+        let next = if range.follow {
+            receiver.next().await
+        } else {
+            let deadline = total_deadline.min(Instant::now() + WORKER_CALL_MAX);
+            timeout_at(deadline, receiver.next()).await.ok().flatten()
         };
+        let Some(line) = next else { break };
 
-        last_timestamp = last_timestamp.max(line.at_nanos);
+        last_line_nanos = last_line_nanos.max(line.at_nanos);
         if !send_line(&manager, line, &chunks).await {
-            return WorkerResult { tasks, last: last_timestamp, is_complete: true };
+            return WorkerResult { tasks, last_line_nanos, is_complete: true };
         }
     }
+
+    if range.follow {
+        // Avoid a tight retry loop when the worker has no output.
+        sleep(RETRY_DELAY).await;
+    }
+    WorkerResult { tasks, last_line_nanos, is_complete: receiver.is_complete() }
 }

@@ -11,8 +11,9 @@ use coffer_proto::v1::monitor_server::Monitor;
 use coffer_raft::events::{EventCursor, Events};
 use futures_util::stream;
 use tokio::time::{sleep, timeout};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
+use crate::api::Reply;
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
@@ -33,18 +34,17 @@ impl Monitor for Daemon {
     async fn heartbeats(
         &self,
         request: Request<v1::MonitorRequest>,
-    ) -> Result<Response<Self::HeartbeatsStream>, Status> {
+    ) -> Reply<Self::HeartbeatsStream> {
         Ok(Response::new(heartbeats(Reader::from_request(self, &request)?)))
     }
 
-    async fn overview(
-        &self,
-        request: Request<v1::MonitorRequest>,
-    ) -> Result<Response<Self::OverviewStream>, Status> {
+    async fn overview(&self, request: Request<v1::MonitorRequest>) -> Reply<Self::OverviewStream> {
         Ok(Response::new(overview::watch(Reader::from_request(self, &request)?)))
     }
 }
 
+/// Streams heartbeats that tell a console which kinds of objects have changed, until its login
+/// ends.
 fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
     let consensus = reader.manager.consensus();
     let recent = consensus.view().state.index().saturating_sub(PAST_ENTRIES);
@@ -58,6 +58,7 @@ fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
         },
     };
 
+    // The first heartbeat is sent without a pause.
     let initial = (reader, changes, Duration::ZERO);
     Box::pin(stream::try_unfold(initial, |(reader, mut changes, pause)| async move {
         sleep(pause).await;
@@ -69,6 +70,7 @@ fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
         let heartbeat = if has_majority {
             changes.advance(events, &permissions)
         } else {
+            // Reveal no changes, because this manager may have missed a revocation.
             v1::MonitorHeartbeat::default()
         };
         Ok(Some((heartbeat, (reader, changes, HEARTBEAT_INTERVAL))))

@@ -7,25 +7,20 @@ use coffer_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::kv::{rules_change, settings};
+use crate::api::Reply;
 use crate::api::convert::request_context;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
 impl v1::mounts_server::Mounts for Daemon {
-    async fn list(
-        &self,
-        request: Request<v1::ListMountsRequest>,
-    ) -> Result<Response<v1::ListMountsResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListMountsRequest>) -> Reply<v1::ListMountsResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let names = view.state.visible_mounts(&permissions).or_status()?;
         let mounts = names.iter().map(|name| mount(&view.state, name)).collect();
         Ok(Response::new(v1::ListMountsResponse { mounts }))
     }
 
-    async fn inspect(
-        &self,
-        request: Request<v1::MountRequest>,
-    ) -> Result<Response<v1::KvMount>, Status> {
+    async fn inspect(&self, request: Request<v1::MountRequest>) -> Reply<v1::KvMount> {
         let name = MountName::parse(&request.get_ref().name).or_status()?;
         let (_, view, permissions) = self.view_for(&request).await?;
         permissions.require_within(&name.folder()).or_status()?;
@@ -35,8 +30,8 @@ impl v1::mounts_server::Mounts for Daemon {
     async fn configure(
         &self,
         request: Request<v1::ConfigureMountRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::ChangeResponse> {
+        let context = request_context(&request);
         let v1::ConfigureMountRequest { name, create, description, settings, refresh_secs } =
             request.into_inner();
         if description.as_ref().is_some_and(|text| text.len() > DESCRIPTION_BYTES_MAX) {
@@ -52,11 +47,8 @@ impl v1::mounts_server::Mounts for Daemon {
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
-    async fn remove(
-        &self,
-        request: Request<v1::MountRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn remove(&self, request: Request<v1::MountRequest>) -> Reply<v1::ChangeResponse> {
+        let context = request_context(&request);
         let name = MountName::parse(&request.get_ref().name).or_status()?;
         let index = self.manager()?.unmount(context, &name).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))

@@ -13,7 +13,8 @@ use coffer_raft::View;
 use tonic::{Request, Response, Status};
 
 use super::tokens;
-use crate::api::{convert, errors};
+use crate::api::request_error::RequestError;
+use crate::api::{Reply, convert, errors};
 use crate::node::{Daemon, NodeChange};
 
 /// Resolves a reference to a node.
@@ -22,10 +23,7 @@ pub(in crate::api) fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Ar
 }
 
 impl Nodes for Daemon {
-    async fn list(
-        &self,
-        request: Request<v1::ListNodesRequest>,
-    ) -> Result<Response<v1::ListNodesResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
         let (manager, view, _) = self.view_for(&request).await?;
         let raft_status = manager.consensus().raft_status();
         Ok(Response::new(v1::ListNodesResponse {
@@ -38,7 +36,7 @@ impl Nodes for Daemon {
     async fn inspect(
         &self,
         request: Request<v1::InspectNodeRequest>,
-    ) -> Result<Response<v1::InspectNodeResponse>, Status> {
+    ) -> Reply<v1::InspectNodeResponse> {
         let (manager, view, _) = self.view_for(&request).await?;
         let mut reference = request.into_inner().reference;
         if reference == "self" {
@@ -55,22 +53,17 @@ impl Nodes for Daemon {
         Ok(convert::response_for_objects(response, vec![node.id.object()]))
     }
 
-    async fn update(
-        &self,
-        request: Request<v1::UpdateNodeRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?.forced_if(request.get_ref().force);
+    async fn update(&self, request: Request<v1::UpdateNodeRequest>) -> Reply<v1::ChangeResponse> {
+        let context = convert::request_context(&request).forced_if(request.get_ref().force);
         let request = request.into_inner();
         let role = request.role.map(v1::NodeRole::try_from).transpose();
         let role = role.map_err(|_| Status::invalid_argument("unknown role"))?;
         let availability = request.availability.map(v1::Availability::try_from).transpose();
         let availability =
             availability.map_err(|_| Status::invalid_argument("unknown availability"))?;
+
         let change = NodeChange {
-            role: role.map(|role| match role {
-                v1::NodeRole::Worker => Role::Worker,
-                v1::NodeRole::Manager => Role::Manager,
-            }),
+            role: role.map(self::role),
             availability: availability.map(self::availability),
             label_add: request.label_add,
             label_rm: request.label_rm,
@@ -80,44 +73,30 @@ impl Nodes for Daemon {
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
-    async fn confirm(
-        &self,
-        request: Request<v1::ConfirmNodeRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let parsed = convert::request_context(&request, &[]).and_then(|context| {
-            let v1::ConfirmNodeRequest { reference, hostname, engine_labels } =
-                request.into_inner();
-            let labels = Labels::parse(engine_labels)?;
-            Ok((context, reference, ConfirmedAttributes { hostname, labels }))
-        });
-        let (context, reference, attributes) = parsed?;
-        if !is_one_word(&attributes.hostname) {
+    async fn confirm(&self, request: Request<v1::ConfirmNodeRequest>) -> Reply<v1::ChangeResponse> {
+        let context = convert::request_context(&request);
+        let v1::ConfirmNodeRequest { reference, hostname, engine_labels } = request.into_inner();
+        let labels = Labels::parse(engine_labels).map_err(RequestError::from)?;
+        if !is_one_word(&hostname) {
             return Err(Status::invalid_argument("the host name to confirm is missing"));
         }
+
         let (manager, view) = self.view().await?;
         let id = find(&view, &reference)?.id;
-        let index = manager
-            .act_for(context, Action::Node(NodeAction::Confirm(id, attributes)))
-            .await?
-            .index;
+        let action = NodeAction::Confirm(id, ConfirmedAttributes { hostname, labels });
+        let index = manager.act_for(context, Action::Node(action)).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
-    async fn remove(
-        &self,
-        request: Request<v1::RemoveNodeRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn remove(&self, request: Request<v1::RemoveNodeRequest>) -> Reply<v1::ChangeResponse> {
+        let context = convert::request_context(&request);
         let v1::RemoveNodeRequest { reference, force } = request.into_inner();
         let index = self.remove_node(context, &reference, force).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
-    async fn renew(
-        &self,
-        request: Request<v1::RenewNodeRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn renew(&self, request: Request<v1::RenewNodeRequest>) -> Reply<v1::ChangeResponse> {
+        let context = convert::request_context(&request);
         let reference = request.into_inner().reference;
         let index = self.manager()?.request_renewal(context, &reference).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
@@ -126,26 +105,33 @@ impl Nodes for Daemon {
     async fn reenroll(
         &self,
         request: Request<v1::ReenrollNodeRequest>,
-    ) -> Result<Response<v1::ReenrollNodeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    ) -> Reply<v1::ReenrollNodeResponse> {
+        let context = convert::request_context(&request);
         let v1::ReenrollNodeRequest { reference, ttl_secs } = request.into_inner();
         let manager = self.manager()?;
         let reenrolled = manager.reenroll(context, &reference, ttl_secs).await;
         let Reenrollment { node, until_secs, token } =
-            reenrolled.map_err(|error| tokens::token_error_status(&error))?;
+            reenrolled.map_err(tokens::token_error_status)?;
         let (_, local) = self.cluster().await?;
         let rejoin_deadline = until_secs.saturating_mul(1_000_000_000);
         Ok(Response::new(v1::ReenrollNodeResponse {
             node_id: node.to_string(),
             rejoin_deadline: saturate(rejoin_deadline),
-            token: token.map_or_else(String::new, |token| token.to_string()),
+            token: token.map_or_default(|token| token.to_string()),
             advertise_addr: local.addr,
             index: local.index,
         }))
     }
 }
 
-pub(in crate::api) fn availability(availability: v1::Availability) -> Availability {
+pub(super) fn role(role: v1::NodeRole) -> Role {
+    match role {
+        v1::NodeRole::Worker => Role::Worker,
+        v1::NodeRole::Manager => Role::Manager,
+    }
+}
+
+pub(super) fn availability(availability: v1::Availability) -> Availability {
     match availability {
         v1::Availability::Active => Availability::Active,
         v1::Availability::Pause => Availability::Pause,

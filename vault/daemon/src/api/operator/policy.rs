@@ -14,17 +14,18 @@ use coffer_proto::v1::policy_server::Policy;
 use tonic::{Request, Response, Status};
 
 use super::exposure;
-use super::identities::{expiry_to_nanos, invalid};
+use super::identities::expiry_to_nanos;
+use crate::api::Reply;
 use crate::api::admission::ResponseStream;
 use crate::api::convert::{self, request_context};
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::{OrStatus as _, invalid};
 use crate::node::Daemon;
 
 impl Policy for Daemon {
     async fn export(
         &self,
         request: Request<v1::ExportPolicyRequest>,
-    ) -> Result<Response<v1::ExportPolicyResponse>, Status> {
+    ) -> Reply<v1::ExportPolicyResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::ExportPolicyRequest { scope, after } = request.into_inner();
         if scope.len() > IDENTITY_BINDINGS_MAX {
@@ -33,13 +34,14 @@ impl Policy for Daemon {
             )));
         }
 
-        let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
-        let exported =
-            view.state.export_policy(&permissions, scope.map_err(invalid)?, manager.now());
-        let (scope, lines) = exported.or_status()?;
+        let requested = scope.iter().map(|names| Names::parse(names).map_err(invalid));
+        let requested = requested.collect::<Result<_, _>>()?;
+        let (scope, all_lines) =
+            view.state.export_policy(&permissions, requested, manager.now()).or_status()?;
 
+        // Only the size in bytes limits a page. Each line is its own cursor.
         let mut page = convert::Page::new(usize::MAX);
-        for line in lines.iter().filter(|line| **line > after) {
+        for line in all_lines.iter().filter(|line| **line > after) {
             if !page.push(line, line.clone()) {
                 break;
             }
@@ -55,11 +57,8 @@ impl Policy for Daemon {
         }))
     }
 
-    async fn plan(
-        &self,
-        request: Request<v1::PlanPolicyRequest>,
-    ) -> Result<Response<v1::PolicyPlan>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn plan(&self, request: Request<v1::PlanPolicyRequest>) -> Reply<v1::PolicyPlan> {
+        let context = request_context(&request);
         let (manager, view, _) = self.view_for(&request).await?;
         let Plan { changes, batch, effects, notes, refusal } =
             plan(&manager, &view.state, &context, &request.get_ref().file)?;
@@ -78,11 +77,8 @@ impl Policy for Daemon {
         }))
     }
 
-    async fn apply(
-        &self,
-        request: Request<v1::ApplyPolicyRequest>,
-    ) -> Result<Response<v1::AccessChanged>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn apply(&self, request: Request<v1::ApplyPolicyRequest>) -> Reply<v1::AccessChanged> {
+        let context = request_context(&request);
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::ApplyPolicyRequest { file, index } = request.into_inner();
         let Plan { batch, refusal, .. } = plan(&manager, &view.state, &context, &file)?;
@@ -98,24 +94,21 @@ impl Policy for Daemon {
 
     type ExposureStream = ResponseStream<v1::ExposureResponse>;
 
-    async fn exposure(
-        &self,
-        request: Request<v1::ExposureRequest>,
-    ) -> Result<Response<Self::ExposureStream>, Status> {
+    async fn exposure(&self, request: Request<v1::ExposureRequest>) -> Reply<Self::ExposureStream> {
         exposure::report(self, request).await.map(Response::new)
     }
 
     async fn list_cases(
         &self,
         request: Request<v1::ListAccessRequest>,
-    ) -> Result<Response<v1::ListCasesResponse>, Status> {
+    ) -> Reply<v1::ListCasesResponse> {
         exposure::list_cases(self, request).await.map(Response::new)
     }
 
     async fn change_case(
         &self,
         request: Request<v1::ChangeCaseRequest>,
-    ) -> Result<Response<v1::ChangeCaseResponse>, Status> {
+    ) -> Reply<v1::ChangeCaseResponse> {
         exposure::change_case(self, request).await.map(Response::new)
     }
 }

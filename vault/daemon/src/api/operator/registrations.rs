@@ -14,16 +14,17 @@ use coffer_proto::{spec, v1};
 use coffer_service_spec::instance;
 use tonic::{Request, Response, Status};
 
+use crate::api::Reply;
 use crate::api::convert::request_context;
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::{OrStatus as _, invalid};
 use crate::node::Daemon;
 
 impl Registrations for Daemon {
     async fn register(
         &self,
         request: Request<spec::InstanceSpec>,
-    ) -> Result<Response<v1::RegistrationResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::RegistrationResponse> {
+        let context = request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let (owner, agent) = caller(&context, &permissions)?;
 
@@ -32,6 +33,7 @@ impl Registrations for Daemon {
             RequiredPermission::new(Verb::Register, Kind::Service, spec.service.as_str());
         permissions.require(&required).or_status()?;
 
+        // An instance without an address is reached at the one that registered it.
         if worker_address(spec.address.unwrap_or(agent), Some(agent)).is_none() {
             return Err(Status::invalid_argument(
                 "invalid Address: use one that other machines can reach",
@@ -56,27 +58,26 @@ impl Registrations for Daemon {
     async fn deregister(
         &self,
         request: Request<v1::DeregisterRequest>,
-    ) -> Result<Response<v1::RegistrationResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::RegistrationResponse> {
+        let context = request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let (owner, agent) = caller(&context, &permissions)?;
         let v1::DeregisterRequest { id, node } = request.into_inner();
         let node = node.as_deref().map(str::parse::<IpAddr>).transpose().map_err(invalid)?;
 
-        let is_selected = |registration: &Registration| match node {
+        // With `node`, an admin can remove anyone's instance. Otherwise, callers remove their own.
+        let named =
+            view.state.registrations().iter().filter(|registration| registration.spec.id == id);
+        let selected = named.filter(|registration| match node {
             Some(node) => {
                 registration.agent == node && is_allowed(&permissions, Verb::Remove, registration)
             }
             None => registration.agent == agent && registration.owner == owner,
-        };
-        let registrations = view.state.registrations().iter();
-        let serials: Vec<_> = registrations
-            .filter(|registration| registration.spec.id == id && is_selected(registration))
-            .map(|registration| registration.serial)
-            .collect();
+        });
+        let serials: Vec<_> = selected.map(|registration| registration.serial).collect();
         drop(view);
 
-        // As in Consul, a program may repeat its own deregistration.
+        // As in Consul, a program may repeat its own deregistration, so only a miss by `node` fails.
         if serials.is_empty() && node.is_some() {
             return Err(Status::not_found(
                 "Unknown service ID: pass the instance's Node as ?node=IP, and use an admin's token",
@@ -93,9 +94,9 @@ impl Registrations for Daemon {
     async fn update_check(
         &self,
         request: Request<v1::UpdateCheckRequest>,
-    ) -> Result<Response<v1::RegistrationResponse>, Status> {
+    ) -> Reply<v1::RegistrationResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
-        let (owner, agent) = caller(&request_context(&request, &[])?, &permissions)?;
+        let (owner, agent) = caller(&request_context(&request), &permissions)?;
         let v1::UpdateCheckRequest { id, status } = request.into_inner();
         let status = instance::parse_status(&status).map_err(invalid)?;
         let registration =
@@ -117,9 +118,9 @@ impl Registrations for Daemon {
     async fn list(
         &self,
         request: Request<v1::ListRegistrationsRequest>,
-    ) -> Result<Response<v1::ListRegistrationsResponse>, Status> {
+    ) -> Reply<v1::ListRegistrationsResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
-        let (owner, agent) = caller(&request_context(&request, &[])?, &permissions)?;
+        let (owner, agent) = caller(&request_context(&request), &permissions)?;
         let registrations = view.state.registrations().of_agent(owner.id, agent);
         let visible =
             registrations.filter(|registration| is_allowed(&permissions, Verb::See, registration));
@@ -142,8 +143,4 @@ fn caller(context: &RequestContext, permissions: &Permissions) -> Result<(Owner,
 
 fn is_allowed(permissions: &Permissions, verb: Verb, instance: &Registration) -> bool {
     permissions.may(verb, Kind::Service, instance.spec.service.as_str())
-}
-
-fn invalid(error: impl std::error::Error) -> Status {
-    Status::invalid_argument(error.to_string())
 }

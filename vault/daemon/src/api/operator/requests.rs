@@ -15,24 +15,26 @@ use coffer_proto::v1;
 use coffer_proto::v1::requests_server::Requests;
 use tonic::{Request, Response, Status};
 
-use super::identities::{encode_binding, invalid};
+use super::access::preview_change;
+use super::identities::encode_binding;
 use super::policy::encode_effect;
+use crate::api::Reply;
 use crate::api::convert::{self, nanos, request_context};
 use crate::api::enums::ToWire as _;
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::invalid;
 use crate::node::Daemon;
 
 /// The maximum number of possible approvers listed for a request.
 const APPROVERS_SHOWN: usize = 5;
 
-type CloseResult = Result<Response<v1::AccessRequest>, Status>;
+type CloseResult = Reply<v1::AccessRequest>;
 
 impl Requests for Daemon {
     async fn create(
         &self,
         request: Request<v1::CreateAccessRequest>,
-    ) -> Result<Response<v1::CreateAccessResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    ) -> Reply<v1::CreateAccessResponse> {
+        let context = request_context(&request);
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CreateAccessRequest { role, names, duration_secs, reason } = request.into_inner();
 
@@ -62,7 +64,7 @@ impl Requests for Daemon {
     async fn list(
         &self,
         request: Request<v1::ListAccessRequest>,
-    ) -> Result<Response<v1::ListRequestsResponse>, Status> {
+    ) -> Reply<v1::ListRequestsResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
         let after = after.map(|id| ObjectId::parse(id.as_str())).transpose().map_err(invalid)?;
@@ -70,10 +72,8 @@ impl Requests for Daemon {
         let now = manager.now();
         let mut page = convert::Page::new(limit);
         for access_request in state.policy().requests_for(&permissions, after, now) {
-            if !page.push(
-                access_request.id.as_str(),
-                encode_request(state, &permissions, access_request, now),
-            ) {
+            let message = encode_request(state, &permissions, access_request, now);
+            if !page.push(access_request.id.as_str(), message) {
                 break;
             }
         }
@@ -100,7 +100,7 @@ impl Daemon {
         request: Request<v1::CloseAccessRequest>,
         verdict: Verdict,
     ) -> CloseResult {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let (manager, view, _) = self.view_for(&request).await?;
         let id = ObjectId::parse(&request.into_inner().id).map_err(invalid)?;
         let decided_by = manager
@@ -124,10 +124,9 @@ async fn propose(
     let change = PolicyChange::Request(change);
     let permissions = manager.permissions(state, &context);
     let now = manager.now();
-    let action = Action::Access(change.clone());
-    state.authorize(&permissions, &action, now).or_status()?;
-    let new_policy = state.policy().with_change(&change, now).or_status()?;
-    Box::pin(manager.act_for(context, action)).await?;
+    let new_policy = preview_change(state, &permissions, &change, now)?;
+    Box::pin(manager.act_for(context, Action::Access(change))).await?;
+
     let request = new_policy
         .requests()
         .find(|request| request.id == id)

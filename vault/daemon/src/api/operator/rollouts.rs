@@ -10,13 +10,13 @@ use coffer_core::state::{Holder, HolderGroup, State};
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::rollouts_server::Rollouts;
 use coffer_proto::v1::{self, InspectSecretRequest};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
 use super::holders;
 use crate::api::admission::{Reader, ResponseStream};
-use crate::api::convert;
 use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
+use crate::api::{Reply, convert};
 use crate::node::Daemon;
 
 const PAUSE: Duration = Duration::from_millis(250);
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const GROUPS_MAX: usize = 100;
 const HOLDERS_MAX: usize = 2_000;
 
-type WatchResult = Result<Response<ResponseStream<v1::Rollout>>, Status>;
+type WatchResult = Reply<ResponseStream<v1::Rollout>>;
 
 impl Rollouts for Daemon {
     type WatchSecretStream = ResponseStream<v1::Rollout>;
@@ -58,6 +58,7 @@ async fn watch(
     Ok(convert::response_for_named_object(changes, object.id, object.name.as_str()))
 }
 
+/// Describes how far the holders have moved to the canary version, or else to the current one.
 fn rollout(
     state: &State,
     permissions: &Permissions,
@@ -70,28 +71,39 @@ fn rollout(
 
     let target = object.canary_version().unwrap_or_else(|| object.current());
     let mut groups = visible_groups(state, permissions, object);
+    // Count all holders first, because only the most urgent ones are listed.
     let total = tally(groups.iter().map(|(_, group)| group), target);
+
     keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| group.holders.iter().map(urgency).max());
-    let share = per_group_limit(groups.iter().map(|(_, group)| group.holders.len()).collect());
+    let holders_max =
+        per_group_limit(groups.iter().map(|(_, group)| group.holders.len()).collect());
+    let messages = groups
+        .into_iter()
+        .map(|(name, group)| group_message(state, name, group, target, holders_max));
 
-    let mut messages = Vec::new();
-    for (name, mut group) in groups {
-        // Count all holders before most of them are dropped.
-        let tally = Some(tally([&group], target));
-        keep_most_urgent(&mut group.holders, share, urgency);
+    v1::Rollout { value: Some(value), target, tally: Some(total), groups: messages.collect() }
+}
 
-        let is_visible = !name.is_empty();
-        let service = state.service_named(&name);
-        messages.push(v1::RolloutGroup {
-            is_volume: service.is_some_and(|service| service.spec.is_volume()),
-            is_removed: is_visible && service.is_none(),
-            holders: group.holders.iter().map(|member| holder(state, member, is_visible)).collect(),
-            name,
-            tally,
-        });
+/// Describes a service's holders. `name` is `None` for the services that the caller may not see.
+fn group_message(
+    state: &State,
+    name: Option<String>,
+    mut group: HolderGroup,
+    target: u32,
+    holders_max: usize,
+) -> v1::RolloutGroup {
+    let tally = Some(tally([&group], target));
+    keep_most_urgent(&mut group.holders, holders_max, urgency);
+
+    let is_visible = name.is_some();
+    let service = name.as_ref().and_then(|name| state.service_named(name));
+    v1::RolloutGroup {
+        is_volume: service.is_some_and(|service| service.spec.is_volume()),
+        is_removed: is_visible && service.is_none(),
+        holders: group.holders.iter().map(|member| holder(state, member, is_visible)).collect(),
+        name: name.unwrap_or_default(),
+        tally,
     }
-
-    v1::Rollout { value: Some(value), target, tally: Some(total), groups: messages }
 }
 
 /// Merges the services that the caller may not see into one unnamed group. Leaving them out would
@@ -100,19 +112,21 @@ fn visible_groups(
     state: &State,
     permissions: &Permissions,
     object: &Secret,
-) -> Vec<(String, HolderGroup)> {
-    let mut all_groups = state.holders(object);
-    for group in all_groups.values_mut() {
+) -> Vec<(Option<String>, HolderGroup)> {
+    let mut groups = Vec::new();
+    let mut hidden = Vec::new();
+    for (name, mut group) in state.holders(object) {
         group.holders.retain(Holder::is_listed);
+        if permissions.may(Verb::See, Kind::Service, &name) {
+            groups.push((Some(name), group));
+        } else {
+            hidden.append(&mut group.holders);
+        }
     }
 
-    let (mut groups, hidden): (Vec<_>, Vec<_>) = all_groups
-        .into_iter()
-        .partition(|(name, _)| permissions.may(Verb::See, Kind::Service, name));
-    let mut holders: Vec<_> = hidden.into_iter().flat_map(|(_, group)| group.holders).collect();
-    holders.sort_by_key(|holder| (!holder.is_canary, holder.held.first().copied(), holder.kind));
-    if !holders.is_empty() {
-        groups.push((String::new(), HolderGroup { holders, missing: 0 }));
+    hidden.sort_by_key(|holder| (!holder.is_canary, holder.held.first().copied(), holder.kind));
+    if !hidden.is_empty() {
+        groups.push((None, HolderGroup { holders: hidden, missing: 0 }));
     }
     groups
 }

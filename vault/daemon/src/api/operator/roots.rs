@@ -1,5 +1,8 @@
 //! The `Roots` service, which manages the root CA and its rotation.
 
+use std::error::Error;
+use std::iter::successors;
+
 use coffer_core::access::Kind;
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::root::RootChange;
@@ -7,9 +10,7 @@ use coffer_core::id::NodeId;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::number::saturate;
 use coffer_core::state::State;
-use coffer_manager::{
-    Manager, RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
-};
+use coffer_manager::{Manager, RootError, RootRotationOptions, SuppliedRoot, parse_external_cas};
 use coffer_pki::rotation::{Phase, RotationEvaluation, RotationMode};
 use coffer_pki::token::RootDigest;
 use coffer_pki::url::HttpsUrl;
@@ -19,7 +20,9 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use crate::api::admission::{Reader, ResponseStream};
-use crate::api::{convert, errors};
+use crate::api::enums::ToWire as _;
+use crate::api::errors::invalid;
+use crate::api::{Reply, convert, errors};
 use crate::node::Daemon;
 
 /// The maximum number of nodes listed as holding up a rotation.
@@ -31,22 +34,17 @@ impl Roots for Daemon {
     async fn rotate(
         &self,
         request: Request<v1::RotateRootRequest>,
-    ) -> Result<Response<v1::RotateRootResponse>, Status> {
-        let context = convert::request_context(&request, &[]);
-        // Take ownership of the key first, so that it is wiped on every path.
+    ) -> Reply<v1::RotateRootResponse> {
+        let context = convert::request_context(&request);
         let request = request.into_inner();
-        let key = String::from_utf8(request.key).map_err(|error| {
-            drop(Zeroizing::new(error.into_bytes()));
-            Status::invalid_argument("file contents must be in PEM format")
-        });
-        let key = Zeroizing::new(key?);
-        let context = context?;
+        // Take ownership of the key first, so that it is wiped on every path.
+        let key = key_text(request.key)?;
 
-        let external_cas =
-            parse_external_cas(&request.external).map_err(|error| supplied_root_status(&error))?;
-        let supplied = SuppliedRoot::parse(request.certificate, key, !external_cas.is_empty());
+        let external_cas = parse_external_cas(&request.external).map_err(invalid)?;
+        let has_external_ca = !external_cas.is_empty();
         let options = RootRotationOptions {
-            supplied: supplied.map_err(|error| supplied_root_status(&error))?,
+            supplied: SuppliedRoot::parse(request.certificate, key, has_external_ca)
+                .map_err(invalid)?,
             external: external_cas,
             lifetime_secs: request.lifetime_secs,
             is_for_all: request.for_all,
@@ -56,12 +54,12 @@ impl Roots for Daemon {
         let manager = self.manager()?;
         let mut demoted = Vec::new();
         if options.is_compromised {
-            manager.check_rotation(&options).await.map_err(|error| root_error_status(&error))?;
+            // Check first, so that a rotation that would be refused demotes nobody.
+            manager.check_rotation(&options).await.map_err(root_error_status)?;
             demoted = self.demote_silent_voters(&context).await?;
         }
 
-        let result = manager.rotate_root(context, &options).await;
-        let rotation = result.map_err(|error| root_error_status(&error))?;
+        let rotation = manager.rotate_root(context, &options).await.map_err(root_error_status)?;
         let index = manager.consensus().view().state.index();
         Ok(Response::new(v1::RotateRootResponse { rotation, index, demoted }))
     }
@@ -69,47 +67,43 @@ impl Roots for Daemon {
     async fn status(
         &self,
         _request: Request<v1::RootStatusRequest>,
-    ) -> Result<Response<v1::RootStatusResponse>, Status> {
+    ) -> Reply<v1::RootStatusResponse> {
         let (manager, view) = self.view().await?;
         let index = view.state.index();
         Ok(Response::new(v1::RootStatusResponse { index, ..status(&manager, &view.state)? }))
     }
 
-    async fn watch(
-        &self,
-        request: Request<v1::RootStatusRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::RootStatusRequest>) -> Reply<Self::WatchStream> {
         let reader = Reader::from_request(self, &request)?;
         Ok(Response::new(
             reader.watch(Kind::Cluster, |manager, view, _| status(manager, &view.state)),
         ))
     }
 
-    async fn abort(
-        &self,
-        request: Request<v1::AbortRootRequest>,
-    ) -> Result<Response<v1::AbortRootResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn abort(&self, request: Request<v1::AbortRootRequest>) -> Reply<v1::AbortRootResponse> {
+        let context = convert::request_context(&request);
         let manager = self.manager()?;
         let rotation = manager.abort_root_rotation(context).await?;
         let index = manager.consensus().view().state.index();
         Ok(Response::new(v1::AbortRootResponse { rotation, index }))
     }
 
-    async fn sign_by(
-        &self,
-        request: Request<v1::SignByRequest>,
-    ) -> Result<Response<v1::SignByResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
-        let external_cas = parse_external_cas(&request.get_ref().external);
-        let external_cas = external_cas.map_err(|error| supplied_root_status(&error))?;
+    async fn sign_by(&self, request: Request<v1::SignByRequest>) -> Reply<v1::SignByResponse> {
+        let context = convert::request_context(&request);
+        let external_cas = parse_external_cas(&request.get_ref().external).map_err(invalid)?;
         let manager = self.manager()?;
-        let changed = manager
-            .set_external_cas(context, external_cas)
-            .await
-            .map_err(|error| root_error_status(&error))?;
+        let changed =
+            manager.set_external_cas(context, external_cas).await.map_err(root_error_status)?;
         Ok(Response::new(v1::SignByResponse { index: changed.index }))
     }
+}
+
+/// Converts the bytes of a private key to text. They are wiped even if that fails.
+fn key_text(bytes: Vec<u8>) -> Result<Zeroizing<String>, Status> {
+    String::from_utf8(bytes).map(Zeroizing::new).map_err(|error| {
+        drop(Zeroizing::new(error.into_bytes()));
+        Status::invalid_argument("file contents must be in PEM format")
+    })
 }
 
 fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, Status> {
@@ -134,10 +128,6 @@ fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, St
     })
 }
 
-fn supplied_root_status(error: &SuppliedRootError) -> Status {
-    Status::invalid_argument(error.to_string())
-}
-
 fn rotation(
     state: &State,
     cluster: &Cluster,
@@ -147,19 +137,12 @@ fn rotation(
     let rotation = &change.rotation;
     let is_aborted =
         rotation.mode == RotationMode::Reversed || rotation.phase == Phase::Withdrawing;
+    // An aborted rotation moves the nodes back to the current root.
     let target = if is_aborted { &cluster.root_certificate } else { &change.certificate };
-
-    let phase = match rotation.phase {
-        Phase::Prepared => v1::RootPhase::Prepared,
-        Phase::Trusting => v1::RootPhase::Trusting,
-        Phase::Reissuing => v1::RootPhase::Reissuing,
-        Phase::Retiring => v1::RootPhase::Retiring,
-        Phase::Withdrawing => v1::RootPhase::Withdrawing,
-    };
 
     v1::RootRotation {
         id: rotation.id,
-        phase: phase.into(),
+        phase: rotation.phase.to_wire(),
         digest: RootDigest::of(target).bytes().to_vec(),
         nodes: saturate::<u64>(outlook.counted),
         certified: saturate::<u64>(outlook.certified),
@@ -180,28 +163,29 @@ fn root_node(node: &Node) -> v1::RootNode {
     v1::RootNode { id: node.id.to_string(), hostname: node.hostname.clone() }
 }
 
-fn root_error_status(error: &RootError) -> Status {
+fn root_error_status(error: RootError) -> Status {
     match error {
-        RootError::Lifetime { .. } | RootError::Import(_) => {
-            let mut message = error.to_string();
-            let mut cause = std::error::Error::source(error);
-            while let Some(next) = cause {
-                // Skip duplicates, because a transparent error repeats its source's message.
-                let cause_message = next.to_string();
-                if !message.ends_with(&cause_message) {
-                    message = format!("{message}: {cause_message}");
-                }
-                cause = next.source();
-            }
-            Status::invalid_argument(message)
-        }
+        RootError::Lifetime { .. } | RootError::Import(_) => invalid(chain_without_repeats(&error)),
         RootError::External(error) => Status::failed_precondition(format!(
             "there must be at least one valid, reachable external CA corresponding to the CA certificate: {error}"
         )),
         RootError::Cross(_) => Status::failed_precondition(error.to_string()),
-        RootError::Call(error) => errors::call_error_status(error),
+        RootError::Call(error) => errors::call_error_status(&error),
         RootError::Key(_) | RootError::Root(_) | RootError::Issue(_) | RootError::Value(_) => {
             Status::internal(error.to_string())
         }
     }
+}
+
+/// Joins an error's message with those of its causes. A transparent error repeats its source's
+/// message, which is included only once.
+fn chain_without_repeats(error: &dyn Error) -> String {
+    let mut message = error.to_string();
+    for cause in successors(error.source(), |&cause| cause.source()) {
+        let cause = cause.to_string();
+        if !message.ends_with(&cause) {
+            message = format!("{message}: {cause}");
+        }
+    }
+    message
 }

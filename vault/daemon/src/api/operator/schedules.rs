@@ -21,7 +21,7 @@ pub(super) async fn set(
     daemon: &Daemon,
     request: Request<v1::ScheduleSecretRequest>,
 ) -> ChangeResult {
-    let context = request_context(&request, &[])?;
+    let context = request_context(&request);
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let request = request.into_inner();
     let secret =
@@ -60,7 +60,7 @@ pub(super) async fn change(
     change: RotationChange,
     request: Request<v1::ScheduledSecretRequest>,
 ) -> ChangeResult {
-    let context = request_context(&request, &[])?;
+    let context = request_context(&request);
     let reference = request.into_inner().reference;
     Ok(change_response(daemon.manager()?.change_rotation(context, &reference, change).await?))
 }

@@ -4,7 +4,6 @@
 use coffer_core::access::{Permissions, RequiredPermission, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::Plaintext;
-use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::SecretName;
 use coffer_core::number::saturate;
@@ -14,21 +13,22 @@ use coffer_core::state::command::{RolledBack, UpdateObject};
 use coffer_core::state::{FolderNotices, State, Transfer};
 use coffer_core::template;
 use coffer_manager::{
-    Changed, GuessCharge, Manager, NewSecret, NextVersion, ReadValue, Readers, RequestContext,
-    SecretChanges,
+    Changed, Manager, NewSecret, NextVersion, ReadValue, Readers, RequestContext, SecretChanges,
 };
 use coffer_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::{holders, schedules, transfer, trash};
-use crate::api::convert::{self, request_context, required_field};
-use crate::api::errors::OrStatus as _;
-use crate::api::expiry;
+use crate::api::convert::{
+    self, idempotent_context, non_empty, non_zero, request_context, required_field,
+};
+use crate::api::errors::{OrStatus as _, invalid};
 use crate::api::request_error::RequestError;
+use crate::api::{Reply, expiry};
 use crate::node::Daemon;
 
 /// The result of a call that makes a change and returns no data.
-pub(super) type ChangeResult = Result<Response<v1::ChangeResponse>, Status>;
+pub(super) type ChangeResult = Reply<v1::ChangeResponse>;
 
 pub(super) fn change_response(changed: Changed) -> Response<v1::ChangeResponse> {
     let Changed { index, objects, .. } = changed;
@@ -76,16 +76,16 @@ fn parse_draft(class: Class, value: v1::NewValue) -> Result<NewSecret, RequestEr
     })
 }
 
-pub(in crate::api) async fn create_secrets(
+async fn create_secrets(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::CreateSecretsRequest>,
-) -> Result<Response<v1::CreateSecretsResponse>, Status> {
-    let context = request_context(&request, &request.get_ref().request_id);
-    let values = request.into_inner().values;
-    let drafts: Result<Vec<_>, _> = check_batch_size(values)
-        .and_then(|values| values.into_iter().map(|value| parse_draft(class, value)).collect());
-    let (context, drafts) = context.and_then(|context| Ok((context, drafts?)))?;
+) -> Reply<v1::CreateSecretsResponse> {
+    let context = idempotent_context(&request, &request.get_ref().request_id)?;
+    let values = check_batch_size(request.into_inner().values)?;
+    let drafts = values.into_iter().map(|value| parse_draft(class, value));
+    let drafts = drafts.collect::<Result<Vec<_>, _>>()?;
+
     let manager = daemon.manager()?;
     let Changed { index, objects, .. } =
         manager.create_secrets(context.clone(), class, drafts).await?;
@@ -127,45 +127,42 @@ fn audit_requested<'a>(
 async fn read_secrets(
     daemon: &Daemon,
     request: Request<v1::ReadValuesRequest>,
-) -> Result<Response<v1::ReadValuesResponse>, Status> {
-    let context = request_context(&request, &[])?;
+) -> Reply<v1::ReadValuesResponse> {
+    let context = request_context(&request);
     let references = request.get_ref().values.iter().map(|value| value.reference.as_str());
     audit_requested(daemon, &context, Class::Secret, references.take(READ_VALUES_MAX));
 
     let freshness = crate::api::read_consistency::requested_freshness(&request);
-    let requested = check_batch_size(request.into_inner().values)?
-        .into_iter()
-        .take(READ_VALUES_MAX)
-        .map(|value| {
-            let version = if value.version.is_empty() { "current" } else { &value.version };
-            Ok::<_, RequestError>((value.reference, VersionRef::parse(version)?))
-        });
-    let requested = requested.collect::<Result<Vec<_>, _>>()?;
+    let mut requested = Vec::new();
+    for value in check_batch_size(request.into_inner().values)?.into_iter().take(READ_VALUES_MAX) {
+        let version = VersionRef::parse(non_empty(&value.version).unwrap_or("current"));
+        requested.push((value.reference, version.map_err(RequestError::from)?));
+    }
+
     let (values, index) = daemon.manager()?.read_values(context, freshness, &requested).await?;
-    let to_message = |ReadValue { secret, number, value }| v1::PlainValue {
+    let values = values.into_iter().map(|ReadValue { secret, number, value }| v1::PlainValue {
         name: secret.name.to_string(),
         number,
         version_index: secret.meta.version_index,
         value: value.expose().to_vec(),
         is_object: secret.version(number).is_some_and(|version| version.form.is_object()),
-    };
-    Ok(Response::new(v1::ReadValuesResponse {
-        values: values.into_iter().map(to_message).collect(),
-        index,
-    }))
+    });
+    Ok(Response::new(v1::ReadValuesResponse { values: values.collect(), index }))
 }
 
-pub(in crate::api) async fn inspect_secret(
+async fn inspect_secret(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::InspectSecretRequest>,
-) -> Result<Response<v1::InspectSecretResponse>, Status> {
+) -> Reply<v1::InspectSecretResponse> {
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let reference = request.get_ref().reference.as_str();
+    // Inspecting a config reads its value.
     if class == Class::Config {
-        audit_requested(daemon, &request_context(&request, &[])?, class, [reference].into_iter());
+        audit_requested(daemon, &request_context(&request), class, [reference].into_iter());
     }
     let object = permissions.find_secret(&view.state, class, reference).or_status()?;
+
     let mut value =
         convert::value_with_versions(&view.state, &permissions, class, object, manager.now());
     holders::add_holder_details(&view.state, &permissions, object, &mut value);
@@ -180,17 +177,18 @@ pub(in crate::api) async fn inspect_secret(
             .map(|(name, _)| name)
             .collect();
     }
+
     let index = view.state.index();
     let response = v1::InspectSecretResponse { value: Some(value), index };
     Ok(convert::response_for_named_object(response, object.id, object.name.as_str()))
 }
 
-pub(in crate::api) async fn remove_secret(
+async fn remove_secret(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::RemoveSecretRequest>,
 ) -> ChangeResult {
-    let context = request_context(&request, &[])?;
+    let context = request_context(&request);
     let manager = daemon.manager()?;
     Ok(change_response(
         manager.remove_secret(context, class, &request.into_inner().reference).await?,
@@ -203,68 +201,85 @@ fn parse_version(class: Class, version: v1::NewVersion) -> Result<NextVersion, R
     Ok(NextVersion {
         reference,
         value,
-        expected: Some(expected).filter(|index| *index != 0),
+        expected: non_zero(expected),
         expires: expiry::parse_date(class, expires)?,
         is_object,
     })
 }
 
-pub(in crate::api) async fn rotate_secrets(
+async fn rotate_secrets(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::RotateSecretsRequest>,
-) -> Result<Response<v1::RotateSecretsResponse>, Status> {
-    let context = request_context(&request, &request.get_ref().request_id);
-    let context = context.map(|context| context.forced_if(request.get_ref().force));
+) -> Reply<v1::RotateSecretsResponse> {
+    let context = idempotent_context(&request, &request.get_ref().request_id)?;
+    let context = context.forced_if(request.get_ref().force);
     if request.get_ref().batch.is_some() {
-        return Box::pin(change_secrets(daemon, context?, class, request.into_inner())).await;
+        return Box::pin(change_secrets(daemon, context, class, request.into_inner())).await;
     }
-    let needs_view = request.get_ref().only_changed;
-    let snapshot = if needs_view { Some(daemon.view_for(&request).await?) } else { None };
+    let only_changed = request.get_ref().only_changed;
+    let baseline = if only_changed { Some(daemon.view_for(&request).await?) } else { None };
+
     let v1::RotateSecretsRequest { versions, keep_pending, label, canary, merge, .. } =
         request.into_inner();
-    // Check the batch size before doing any per-version lookups.
-    let versions = check_batch_size(versions)?;
-    if merge && !matches!(versions.as_slice(), [only] if only.is_object) {
-        return Err(RequestError::Merge.into());
-    }
-    let canary_count = saturate::<u8>(canary);
+    let mut versions = parse_versions(class, versions, merge)?;
+    let label = non_empty(&label)
+        .map(VersionLabel::parse_custom)
+        .transpose()
+        .map_err(RequestError::from)?;
     let readers =
-        if keep_pending || canary_count > 0 { Readers::First(canary_count) } else { Readers::All };
-    let versions: Result<Vec<_>, _> =
-        versions.into_iter().map(|version| parse_version(class, version)).collect();
-    let label = (!label.is_empty()).then(|| VersionLabel::parse_custom(&label)).transpose();
-    let (context, mut versions, label) =
-        context.and_then(|context| Ok((context, versions?, label?)))?;
+        if keep_pending || canary > 0 { Readers::First(saturate(canary)) } else { Readers::All };
+
     let manager = daemon.manager()?;
-    let mut is_stored: Vec<bool> = vec![true; versions.len()];
+    let mut is_stored = vec![true; versions.len()];
     let mut guess = None;
-    if let Some((_, view, permissions)) = snapshot {
-        guess = Some(manager.charge_guess(&context, &permissions)?);
+    if let Some((_, view, permissions)) = baseline {
+        // A comparison confirms a guess of the value, so it is charged unless the call succeeds.
+        let charge = manager.charge_guess(&context, &permissions)?;
         let mut compared = Vec::new();
-        for (is_new, version) in is_stored.iter_mut().zip(&versions) {
+        is_stored.clear();
+        for version in std::mem::take(&mut versions) {
             let object = resolve_writable(&view.state, &permissions, class, &version.reference)?;
-            *is_new = is_change(&manager, class, object, version, merge)?;
+            let is_new = is_change(&manager, class, object, &version, merge)?;
             compared.push(object.id);
+            is_stored.push(is_new);
+            if is_new {
+                versions.push(version);
+            }
         }
-        let mut flags = is_stored.iter();
-        versions.retain(|_| flags.next() != Some(&false));
+
         if versions.is_empty() {
-            guess.into_iter().for_each(GuessCharge::refund);
+            charge.refund();
             let numbers = vec![0; is_stored.len()];
             let index = view.state.index();
             let response = v1::RotateSecretsResponse { numbers, index, ..Default::default() };
             return Ok(convert::response_for_objects(response, compared));
         }
+        guess = Some(charge);
     }
-    let changed = match versions.first().filter(|_| merge) {
-        Some(patch) => {
-            Box::pin(manager.patch_secret(context.clone(), class, patch, readers, label)).await?
-        }
-        None => manager.rotate_secrets(context.clone(), class, versions, readers, label).await?,
+
+    let changed = if merge && let Some(patch) = versions.first() {
+        Box::pin(manager.patch_secret(context.clone(), class, patch, readers, label)).await?
+    } else {
+        manager.rotate_secrets(context.clone(), class, versions, readers, label).await?
     };
-    guess.into_iter().for_each(GuessCharge::refund);
+    if let Some(charge) = guess {
+        charge.refund();
+    }
     Ok(rotate_response(&manager, &context, changed, is_stored))
+}
+
+/// Parses the new values of a rotation. A merge patch must be a single JSON object.
+fn parse_versions(
+    class: Class,
+    versions: Vec<v1::NewVersion>,
+    is_patch: bool,
+) -> Result<Vec<NextVersion>, RequestError> {
+    let versions = check_batch_size(versions)?;
+    if is_patch && !matches!(versions.as_slice(), [only] if only.is_object) {
+        return Err(RequestError::Merge);
+    }
+    versions.into_iter().map(|version| parse_version(class, version)).collect()
 }
 
 /// Builds the response to a rotation. `is_stored` says which of the requested values were stored.
@@ -307,31 +322,34 @@ fn encode_notices(
     v1::FolderNotices { subscribers, warnings, volumes }
 }
 
+/// Applies a batch, which creates, rotates, moves and removes secrets in one atomic change.
 async fn change_secrets(
     daemon: &Daemon,
     context: RequestContext,
     class: Class,
     request: v1::RotateSecretsRequest,
-) -> Result<Response<v1::RotateSecretsResponse>, Status> {
-    let v1::RotateSecretsRequest {
-        versions,
-        keep_pending,
-        label,
-        canary,
-        only_changed,
-        merge,
-        batch,
-        ..
-    } = request;
-    let v1::SecretBatch { created, removed, restored, moved, copied, dry_run, seen_index } =
-        batch.unwrap_or_default();
+) -> Reply<v1::RotateSecretsResponse> {
+    let v1::RotateSecretsRequest { keep_pending, only_changed, merge, canary, .. } = request;
+    let has_options =
+        keep_pending || only_changed || merge || canary > 0 || !request.label.is_empty();
+    let changes = parse_batch(class, request.batch.unwrap_or_default(), request.versions)?;
+    if has_options || !class.is_secret() {
+        return Err(invalid("a batch is only for secrets, and takes no option but force"));
+    }
 
-    let count = versions.len()
-        + created.len()
-        + removed.len()
-        + restored.len()
-        + moved.len()
-        + copied.len();
+    let (index, notices) = daemon.manager()?.change_secrets(context, &changes).await?;
+    let notices = Some(encode_notices(notices));
+    Ok(Response::new(v1::RotateSecretsResponse { index, notices, ..Default::default() }))
+}
+
+fn parse_batch(
+    class: Class,
+    batch: v1::SecretBatch,
+    rotated: Vec<v1::NewVersion>,
+) -> Result<SecretChanges, Status> {
+    let v1::SecretBatch { created, removed, restored, moved, copied, dry_run, seen_index } = batch;
+    let count =
+        rotated.len() + created.len() + removed.len() + restored.len() + moved.len() + copied.len();
     if !(1..=READ_VALUES_MAX).contains(&count) {
         return Err(Status::invalid_argument(format!(
             "one change can have 1 to {READ_VALUES_MAX} secrets, not {count}"
@@ -341,14 +359,14 @@ async fn change_secrets(
     let mut changes = SecretChanges {
         removed,
         restored,
-        seen_index: (seen_index != 0).then_some(seen_index),
+        seen_index: non_zero(seen_index),
         is_dry_run: dry_run,
         ..SecretChanges::default()
     };
     for value in created {
         changes.created.push(parse_draft(class, value)?);
     }
-    for version in versions {
+    for version in rotated {
         changes.rotated.push(parse_version(class, version)?);
     }
     for (transfer, pairs) in [(Transfer::Move, moved), (Transfer::Copy, copied)] {
@@ -357,17 +375,7 @@ async fn change_secrets(
             changes.transfers.push((transfer, pair.source, target));
         }
     }
-
-    let has_options = keep_pending || only_changed || merge || canary > 0 || !label.is_empty();
-    if has_options || !class.is_secret() {
-        return Err(Status::invalid_argument(
-            "a batch is only for secrets, and takes no option but force",
-        ));
-    }
-
-    let (index, notices) = daemon.manager()?.change_secrets(context, &changes).await?;
-    let notices = Some(encode_notices(notices));
-    Ok(Response::new(v1::RotateSecretsResponse { index, notices, ..Default::default() }))
+    Ok(changes)
 }
 
 /// Returns whether a value or a merge patch would change the current version.
@@ -381,46 +389,44 @@ fn is_change(
     let patched = is_patch.then(|| manager.apply_patch(class, object, &next.value)).transpose()?;
     let is_raw = object.current_version().is_some_and(|current| !current.form.is_object());
     let value = patched.as_ref().unwrap_or(&next.value);
-    Ok(is_raw && next.is_object || !manager.is_current(class, object, value)?)
+    Ok((is_raw && next.is_object) || !manager.is_current(class, object, value)?)
 }
 
-pub(in crate::api) async fn activate_versions(
+async fn activate_versions(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::ActivateSecretsRequest>,
 ) -> ChangeResult {
-    let context = request_context(&request, &[]);
-    let context = context.map(|context| context.forced_if(request.get_ref().force));
+    let context = request_context(&request).forced_if(request.get_ref().force);
     let canary = saturate::<u8>(request.get_ref().canary);
-    let parse_target = |value: v1::ActivateSecret| {
+
+    let mut targets = Vec::new();
+    for value in check_batch_size(request.into_inner().values)? {
         let version = match value.version.as_str() {
             "" => VersionRef::Label(VersionLabel::pending()),
-            text => VersionRef::parse(text)?,
+            text => VersionRef::parse(text).map_err(RequestError::from)?,
         };
-        Ok::<_, RequestError>((value.reference, version))
-    };
-    let targets: Result<Vec<_>, _> = check_batch_size(request.into_inner().values)
-        .and_then(|values| values.into_iter().map(parse_target).collect());
-    let (context, targets) = context.and_then(|context| Ok((context, targets?)))?;
+        targets.push((value.reference, version));
+    }
+
     let manager = daemon.manager()?;
     Ok(change_response(manager.activate_versions(context, class, targets, canary).await?))
 }
 
-pub(in crate::api) async fn rollback_secrets(
+async fn rollback_secrets(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::RollbackSecretsRequest>,
-) -> Result<Response<v1::RollbackSecretsResponse>, Status> {
-    let context = request_context(&request, &[]);
-    let v1::RollbackSecretsRequest { references, to, force } = request.into_inner();
-    let context = context.map(|context| context.forced_if(force));
+) -> Reply<v1::RollbackSecretsResponse> {
+    let context = request_context(&request).forced_if(request.get_ref().force);
+    let v1::RollbackSecretsRequest { references, to, .. } = request.into_inner();
     if !to.is_empty() && to.len() != references.len() {
         return Err(Status::invalid_argument(format!(
             "pass --to once for each {class}, in the same order"
         )));
     }
-    let references = check_batch_size(references);
-    let (context, references) = context.and_then(|context| Ok((context, references?)))?;
+    let references = check_batch_size(references)?;
+
     let manager = daemon.manager()?;
     let Changed { index, objects, rolled_back, .. } =
         manager.rollback_secrets(context, class, &references, to).await?;
@@ -430,23 +436,23 @@ pub(in crate::api) async fn rollback_secrets(
     Ok(convert::response_for_objects(v1::RollbackSecretsResponse { index, steps }, objects))
 }
 
-pub(in crate::api) async fn destroy_version(
+async fn destroy_version(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::DestroyVersionRequest>,
 ) -> ChangeResult {
-    let context = request_context(&request, &[])?;
+    let context = request_context(&request);
     let manager = daemon.manager()?;
     let v1::DestroyVersionRequest { reference, number, force } = request.into_inner();
     Ok(change_response(manager.destroy_version(context, class, &reference, number, force).await?))
 }
 
-pub(in crate::api) async fn update_secret(
+async fn update_secret(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::UpdateSecretRequest>,
 ) -> ChangeResult {
-    let context = request_context(&request, &[]);
+    let context = request_context(&request);
     let view_future = daemon.view_for(&request);
     let v1::UpdateSecretRequest { reference, expected, labels, version_limit, same, expiry } =
         request.into_inner();
@@ -455,26 +461,22 @@ pub(in crate::api) async fn update_secret(
         let value = Plaintext::new(unchanged.value);
         let (manager, view, permissions) = view_future.await?;
         let object = resolve_writable(&view.state, &permissions, class, &reference)?;
-        let guess = context
-            .as_ref()
-            .ok()
-            .map(|context| manager.charge_guess(context, &permissions))
-            .transpose()?;
+
+        // The comparison confirms a guess of the value, so it is charged unless the value matches.
+        let guess = manager.charge_guess(&context, &permissions)?;
         let is_same = object.name.as_str() == unchanged.name
             && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
         if !is_same {
             return Err(RequestError::OnlyLabels.into());
         }
-        guess.into_iter().for_each(GuessCharge::refund);
+        guess.refund();
     }
-    let parsed = context.and_then(|context| {
-        let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
-        let limit = (version_limit != 0).then(|| VersionLimit::parse(version_limit)).transpose()?;
-        Ok((context, labels, limit))
-    });
-    let (context, labels, limit) = parsed?;
+
+    let labels = convert::parse_labels(labels)?;
+    let limit =
+        non_zero(version_limit).map(VersionLimit::parse).transpose().map_err(RequestError::from)?;
     let manager = daemon.manager()?;
-    let expected = Some(expected).filter(|index| *index != 0);
+    let expected = non_zero(expected);
     let expiry = expiry::parse_change(class, expiry)?;
     let change = |id| UpdateObject { id, expected, labels, limit, expiry };
     Ok(change_response(manager.update_secret(context, class, &reference, change).await?))
@@ -489,21 +491,21 @@ macro_rules! serve {
             async fn create(
                 &self,
                 request: Request<v1::CreateSecretsRequest>,
-            ) -> Result<Response<v1::CreateSecretsResponse>, Status> {
+            ) -> Reply<v1::CreateSecretsResponse> {
                 create_secrets(self, $class, request).await
             }
 
             async fn list(
                 &self,
                 request: Request<v1::ListSecretsRequest>,
-            ) -> Result<Response<v1::ListSecretsResponse>, Status> {
+            ) -> Reply<v1::ListSecretsResponse> {
                 super::listing::list(self, $class, request).await
             }
 
             async fn inspect(
                 &self,
                 request: Request<v1::InspectSecretRequest>,
-            ) -> Result<Response<v1::InspectSecretResponse>, Status> {
+            ) -> Reply<v1::InspectSecretResponse> {
                 inspect_secret(self, $class, request).await
             }
 
@@ -514,7 +516,7 @@ macro_rules! serve {
             async fn rotate(
                 &self,
                 request: Request<v1::RotateSecretsRequest>,
-            ) -> Result<Response<v1::RotateSecretsResponse>, Status> {
+            ) -> Reply<v1::RotateSecretsResponse> {
                 rotate_secrets(self, $class, request).await
             }
 
@@ -522,7 +524,10 @@ macro_rules! serve {
                 activate_versions(self, $class, request).await
             }
 
-            async fn rollback(&self, request: Request<v1::RollbackSecretsRequest>) -> Result<Response<v1::RollbackSecretsResponse>, Status> {
+            async fn rollback(
+                &self,
+                request: Request<v1::RollbackSecretsRequest>,
+            ) -> Reply<v1::RollbackSecretsResponse> {
                 rollback_secrets(self, $class, request).await
             }
 
@@ -544,14 +549,14 @@ serve! {
     async fn read(
         &self,
         request: Request<v1::ReadValuesRequest>,
-    ) -> Result<Response<v1::ReadValuesResponse>, Status> {
+    ) -> Reply<v1::ReadValuesResponse> {
         read_secrets(self, request).await
     }
 
     async fn list_deleted(
         &self,
         request: Request<v1::ListSecretsRequest>,
-    ) -> Result<Response<v1::ListDeletedResponse>, Status> {
+    ) -> Reply<v1::ListDeletedResponse> {
         trash::list(self, request).await
     }
 
@@ -562,7 +567,7 @@ serve! {
     async fn purge(
         &self,
         request: Request<v1::RemoveSecretRequest>,
-    ) -> Result<Response<v1::PurgeSecretResponse>, Status> {
+    ) -> Reply<v1::PurgeSecretResponse> {
         trash::purge(self, request).await
     }
 
@@ -586,7 +591,7 @@ serve! {
     async fn plan_transfer(
         &self,
         request: Request<v1::PlanTransferRequest>,
-    ) -> Result<Response<v1::TransferPlan>, Status> {
+    ) -> Reply<v1::TransferPlan> {
         transfer::plan(self, request).await
     }
 

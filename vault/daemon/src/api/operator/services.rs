@@ -16,17 +16,16 @@ use coffer_proto::v1::{
     LogsRequest, RemoveServiceRequest, RemoveServiceResponse, RollbackServiceRequest,
     ServiceAndTasks, UpdateServiceRequest,
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Streaming};
 
 use super::{holders, logs, nodes, specs};
 use crate::api::admission::{Reader, ResponseStream};
+use crate::api::convert::non_zero;
 use crate::api::errors::OrStatus as _;
-use crate::api::{attach, convert};
+use crate::api::{Reply, attach, convert};
 use crate::node::Daemon;
 
-pub(super) fn change_response(
-    changed: Result<Changed, CallError>,
-) -> Result<Response<ChangeResponse>, Status> {
+pub(super) fn change_response(changed: Result<Changed, CallError>) -> Reply<ChangeResponse> {
     let Changed { index, objects, .. } = changed?;
     Ok(convert::response_for_objects(ChangeResponse { index }, objects))
 }
@@ -57,10 +56,9 @@ impl Services for Daemon {
     async fn create_service(
         &self,
         request: Request<CreateServiceRequest>,
-    ) -> Result<Response<CreateServiceResponse>, Status> {
-        let context = convert::request_context(&request, &request.get_ref().request_id);
-        let (context, spec) = context
-            .and_then(|context| Ok((context, specs::decode_spec(request.into_inner().spec)?)))?;
+    ) -> Reply<CreateServiceResponse> {
+        let context = convert::idempotent_context(&request, &request.get_ref().request_id)?;
+        let spec = specs::decode_spec(request.into_inner().spec)?;
         let manager = self.manager()?;
         let Changed { index, objects, .. } = manager.create_service(context, spec).await?;
         let id = objects.first().map_or_default(ToString::to_string);
@@ -70,7 +68,7 @@ impl Services for Daemon {
     async fn list_services(
         &self,
         request: Request<ListServicesRequest>,
-    ) -> Result<Response<ListServicesResponse>, Status> {
+    ) -> Reply<ListServicesResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let request = request.into_inner();
         let (after, limit) = convert::page(request.limit, &request.after);
@@ -89,21 +87,19 @@ impl Services for Daemon {
     async fn inspect_service(
         &self,
         request: Request<InspectServiceRequest>,
-    ) -> Result<Response<InspectServiceResponse>, Status> {
+    ) -> Reply<InspectServiceResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let service =
             permissions.find_service(&view.state, &request.get_ref().reference).or_status()?;
-        let id = service.id.object();
-        let name = service.spec.name.as_str();
-        let service = Some(specs::details(&view.state, &permissions, service));
+        let details = Some(specs::details(&view.state, &permissions, service));
         let index = view.state.index();
-        Ok(convert::response_for_named_object(InspectServiceResponse { service, index }, id, name))
+        Ok(convert::response_for_service(
+            InspectServiceResponse { service: details, index },
+            service,
+        ))
     }
 
-    async fn tasks(
-        &self,
-        request: Request<ListTasksRequest>,
-    ) -> Result<Response<ListTasksResponse>, Status> {
+    async fn tasks(&self, request: Request<ListTasksRequest>) -> Reply<ListTasksResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let ListTasksRequest { reference, node } = request.into_inner();
 
@@ -112,107 +108,89 @@ impl Services for Daemon {
             "self" => Some(manager.node_id()),
             node => Some(nodes::find(&view, node)?.id),
         };
-        let service =
-            (!reference.is_empty()).then(|| permissions.find_service(&view.state, &reference));
-        let service = service.transpose().or_status()?;
+        let service = match reference.as_str() {
+            "" => None,
+            reference => Some(permissions.find_service(&view.state, reference).or_status()?),
+        };
 
+        // Use the narrowest index.
         let tasks: Box<dyn Iterator<Item = &Arc<Task>>> = match (service, node) {
             (Some(service), _) => Box::new(view.state.tasks().of_service(service.id)),
             (None, Some(node)) => Box::new(view.state.tasks().on_node(node)),
             (None, None) => Box::new(view.state.tasks().iter()),
         };
-        let tasks = tasks.filter(|task| node.is_none_or(|node| task.node == node));
-        let is_visible = |task: &&Arc<Task>| {
-            permissions.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
+        // A volume's copies are stored as tasks, but are not shown as such.
+        let visible = tasks.filter(|task| {
+            node.is_none_or(|node| task.node == node)
+                && permissions.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
                 && view.state.volume_of(task).is_none()
-        };
+        });
 
         Ok(Response::new(ListTasksResponse {
-            tasks: task_messages(&view.state, &permissions, tasks.filter(is_visible)),
-            service_name: service.map_or_else(String::new, |service| service.spec.name.to_string()),
+            tasks: task_messages(&view.state, &permissions, visible),
+            service_name: service.map_or_default(|service| service.spec.name.to_string()),
             index: view.state.index(),
         }))
     }
 
-    async fn watch(
-        &self,
-        request: Request<InspectServiceRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<InspectServiceRequest>) -> Reply<Self::WatchStream> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let service =
             permissions.find_service(&view.state, &request.get_ref().reference).or_status()?;
+
+        // Follow the ID, because another service may later get the same name.
         let id = service.id.to_string();
-        let changes = Reader::from_request(self, &request)?.watch(
-            Kind::Service,
-            move |_, view, permissions| {
-                let state = &view.state;
-                let service = permissions.find_service(state, &id).or_status()?;
-                let tasks = task_messages(state, permissions, state.tasks().of_service(service.id));
-                Ok(ServiceAndTasks {
-                    service: Some(specs::details(state, permissions, service)),
-                    tasks,
-                })
-            },
-        );
-        Ok(convert::response_for_named_object(
-            changes,
-            service.id.object(),
-            service.spec.name.as_str(),
-        ))
+        let reader = Reader::from_request(self, &request)?;
+        let changes = reader.watch(Kind::Service, move |_, view, permissions| {
+            let state = &view.state;
+            let service = permissions.find_service(state, &id).or_status()?;
+            let tasks = task_messages(state, permissions, state.tasks().of_service(service.id));
+            Ok(ServiceAndTasks {
+                service: Some(specs::details(state, permissions, service)),
+                tasks,
+            })
+        });
+        Ok(convert::response_for_service(changes, service))
     }
 
     async fn update_service(
         &self,
         request: Request<UpdateServiceRequest>,
-    ) -> Result<Response<ChangeResponse>, Status> {
-        let parsed = convert::request_context(&request, &[]).and_then(|context| {
-            let UpdateServiceRequest { reference, spec, expected } = request.into_inner();
-            Ok((context, reference, specs::decode_spec(spec)?, expected))
-        });
-        let (context, reference, spec, expected) = parsed?;
+    ) -> Reply<ChangeResponse> {
+        let context = convert::request_context(&request);
+        let UpdateServiceRequest { reference, spec, expected } = request.into_inner();
+        let spec = specs::decode_spec(spec)?;
         let manager = self.manager()?;
-        let expected = Some(expected).filter(|index| *index != 0);
+        let expected = non_zero(expected);
         let changed = manager.update_service(context, &reference, expected, spec).await;
         change_response(changed)
     }
 
-    async fn rollback(
-        &self,
-        request: Request<RollbackServiceRequest>,
-    ) -> Result<Response<ChangeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn rollback(&self, request: Request<RollbackServiceRequest>) -> Reply<ChangeResponse> {
+        let context = convert::request_context(&request);
         let RollbackServiceRequest { reference, expected } = request.into_inner();
         let manager = self.manager()?;
-        let expected = Some(expected).filter(|index| *index != 0);
+        let expected = non_zero(expected);
         change_response(manager.rollback_service(context, &reference, expected).await)
     }
 
-    async fn remove(
-        &self,
-        request: Request<RemoveServiceRequest>,
-    ) -> Result<Response<RemoveServiceResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn remove(&self, request: Request<RemoveServiceRequest>) -> Reply<RemoveServiceResponse> {
+        let context = convert::request_context(&request);
         let manager = self.manager()?;
         let RemoveServiceRequest { reference } = request.into_inner();
         let Changed { index, objects, .. } = manager.remove_service(context, &reference).await?;
         Ok(convert::response_for_objects(RemoveServiceResponse { index }, objects))
     }
 
-    async fn kill(
-        &self,
-        request: Request<KillTasksRequest>,
-    ) -> Result<Response<KillTasksResponse>, Status> {
+    async fn kill(&self, request: Request<KillTasksRequest>) -> Reply<KillTasksResponse> {
         let manager = self.manager()?;
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request);
         let (killed, engines) = manager.kill_tasks(context, &request.get_ref().reference).await?;
         let killed = saturate::<u64>(killed);
         Ok(Response::new(KillTasksResponse { killed, engines: engines.into_iter().collect() }))
     }
 
-    async fn logs(
-        &self,
-        request: Request<LogsRequest>,
-    ) -> Result<Response<Self::LogsStream>, Status> {
+    async fn logs(&self, request: Request<LogsRequest>) -> Reply<Self::LogsStream> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let reader = Reader::from_request(self, &request)?;
         let query = request.get_ref();
@@ -226,17 +204,10 @@ impl Services for Daemon {
             logs::from_all_nodes(self.output(manager), service.id, logs::range_of(query));
         self.spawn_for(convert::payer(&request), work);
         let lines = reader.while_allowed(lines, require);
-        Ok(convert::response_for_named_object(
-            lines,
-            service.id.object(),
-            service.spec.name.as_str(),
-        ))
+        Ok(convert::response_for_service(lines, service))
     }
 
-    async fn attach(
-        &self,
-        request: Request<Streaming<AttachInput>>,
-    ) -> Result<Response<Self::AttachStream>, Status> {
+    async fn attach(&self, request: Request<Streaming<AttachInput>>) -> Reply<Self::AttachStream> {
         attach::serve_client(self, request).await
     }
 }

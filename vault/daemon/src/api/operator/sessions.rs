@@ -21,26 +21,26 @@ use zeroize::Zeroizing;
 use super::identities::name_from;
 use super::login::caller_address;
 use super::trust::generate_token;
-use crate::api::convert::{nanos, request_context};
+use crate::api::Reply;
+use crate::api::convert::{nanos, non_empty, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
 const NS_PER_SEC: u64 = 1_000_000_000;
 
-type SessionResponse = Result<Response<v1::BearerSession>, Status>;
+type SessionResponse = Reply<v1::BearerSession>;
 
 impl Sessions for Daemon {
     async fn login(&self, request: Request<v1::SessionLoginRequest>) -> SessionResponse {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let manager = self.manager()?;
         let v1::SessionLoginRequest { identity, credential } = request.into_inner();
 
-        let (token, key) = generate();
+        let (token, key) = new_session_token();
         let index = match credential {
             Some(Credential::Jwt(jwt)) => {
                 let jwt = Zeroizing::new(jwt);
-                let identity_name =
-                    (!identity.is_empty()).then(|| name_from(&identity)).transpose()?;
+                let identity_name = non_empty(&identity).map(name_from).transpose()?;
                 let id = ObjectId::from_entropy(entropy::random());
                 let request =
                     JwtRequest { session: key, identity: identity_name.as_ref(), code: None, id };
@@ -65,7 +65,7 @@ impl Sessions for Daemon {
     }
 
     async fn create(&self, request: Request<v1::CreateSessionRequest>) -> SessionResponse {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let request = request.into_inner();
         let parent = caller_session(&permissions)?.key;
@@ -78,14 +78,14 @@ impl Sessions for Daemon {
             max_ttl_ns: request.max_ttl_secs.saturating_mul(NS_PER_SEC),
             is_renewable: request.is_renewable,
         };
-        let (token, key) = generate();
+        let (token, key) = new_session_token();
         let change = SessionChange::CreateChild { key, parent, terms };
         let index = manager.change_session(context, &view.state, change).await?;
         respond(&manager, index, key, token.expose()).await
     }
 
     async fn renew(&self, request: Request<v1::RenewSessionRequest>) -> SessionResponse {
-        let context = request_context(&request, &[])?;
+        let context = request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let session = caller_session(&permissions)?;
         if session.is_access_token() {
@@ -97,11 +97,8 @@ impl Sessions for Daemon {
         respond(&manager, index, session.key, "").await
     }
 
-    async fn revoke(
-        &self,
-        request: Request<v1::RevokeSessionRequest>,
-    ) -> Result<Response<v1::AccessChanged>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn revoke(&self, request: Request<v1::RevokeSessionRequest>) -> Reply<v1::AccessChanged> {
+        let context = request_context(&request);
         let (manager, view, mut permissions) = self.view_for(&request).await?;
         let session = if let Some(token) = request.into_inner().token.map(Zeroizing::new) {
             let key = bearer_key(token.trim())
@@ -121,7 +118,8 @@ impl Sessions for Daemon {
     }
 }
 
-fn generate() -> (AccessToken, KeyDigest) {
+/// Generates a bearer token, and the key under which its session is stored.
+fn new_session_token() -> (AccessToken, KeyDigest) {
     let token = generate_token();
     let key = KeyDigest::from_bytes(token.digest());
     (token, key)
@@ -144,6 +142,7 @@ async fn respond(manager: &Manager, index: u64, key: KeyDigest, token: &str) -> 
     Ok(Response::new(v1::BearerSession { token: token.to_owned(), ..session }))
 }
 
+/// Describes the caller and its session. A local caller without a token has no session.
 fn describe(permissions: &Permissions, now: Timestamp) -> Result<v1::BearerSession, Status> {
     let mut policies = permissions.policies();
     policies.sort();
@@ -154,7 +153,8 @@ fn describe(permissions: &Permissions, now: Timestamp) -> Result<v1::BearerSessi
         ..v1::BearerSession::default()
     };
     let Some(session) = permissions.session() else {
-        return permissions.require_login().or_status().map(|()| caller);
+        permissions.require_login().or_status()?;
+        return Ok(caller);
     };
 
     let lease = session.lease;

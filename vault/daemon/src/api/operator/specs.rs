@@ -27,9 +27,11 @@ pub(super) fn details(state: &State, permissions: &Permissions, service: &Servic
     v1::Service { warnings, ..summary(state, permissions, service) }
 }
 
+/// Describes a service, without the warnings that `details` adds. Its specs are redacted unless the
+/// caller may read it.
 pub(super) fn summary(state: &State, permissions: &Permissions, service: &Service) -> v1::Service {
     let can_read = permissions.may(Verb::Read, Kind::Service, service.spec.name.as_str());
-    let spec_to = |spec: &ServiceSpec| {
+    let encode = |spec: &ServiceSpec| {
         if can_read { message::encode_spec(spec) } else { message::encode_spec(&redact_spec(spec)) }
     };
 
@@ -42,9 +44,9 @@ pub(super) fn summary(state: &State, permissions: &Permissions, service: &Servic
         version_index: service.meta.version_index,
         created_at: nanos(service.meta.created_at),
         updated_at: nanos(service.meta.updated_at),
-        spec: Some(spec_to(&service.spec)),
+        spec: Some(encode(&service.spec)),
         running_tasks: saturate(running),
-        previous: service.previous.as_deref().map(spec_to),
+        previous: service.previous.as_deref().map(encode),
         update: service.update.as_ref().map(message::encode_status),
         desired_tasks: job.map_or_else(|| desired_tasks(state, service), |job| job.desired),
         job: job.map(|JobProgress { completed, failed, .. }| v1::JobRun {

@@ -11,7 +11,6 @@ use coffer_core::health::{Warning, warnings};
 use coffer_core::health::{driver_warning, local_expiry_warning};
 use coffer_core::number::saturate;
 use coffer_core::state::State;
-use coffer_core::time::Timestamp;
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::controller_status::ControllerStatus;
 use coffer_manager::{Manager, own_certificate};
@@ -19,7 +18,7 @@ use coffer_proto::v1;
 use coffer_storage::watch::DiskState;
 
 use crate::api::admission::Reader;
-use crate::api::convert::HIDDEN;
+use crate::api::convert::{HIDDEN, nanos};
 use crate::metrics::cluster_health::{ClusterHealth, ManagerHealth};
 
 /// Returns the status of a locked manager, which cannot read its own identity from disk.
@@ -41,25 +40,28 @@ pub(in crate::api) async fn worker_status(
     needs_driver: bool,
 ) -> v1::StatusResponse {
     let can_read = worker.session_status().through.is_some() && worker.can_read().await;
-    let no_majority = v1::Warning {
-        text: "the managers did not confirm in time that they have a majority".to_owned(),
-        hint: "run coffer status on a manager; this node's tasks keep running".to_owned(),
-        urgent: true,
-        id: "no-majority".to_owned(),
-    };
     let manager_peer = worker.session_status().through;
-    let no_majority = (manager_peer.is_some() && !can_read).then_some(no_majority);
-    let driver = driver_warning(needs_driver.then(coffer_os::hostname).as_slice());
-    let local = local_expiry_warning(expired).into_iter().chain(driver);
-    let warnings = no_majority.into_iter().chain(local.map(warning));
+
+    let mut warnings = Vec::new();
+    if manager_peer.is_some() && !can_read {
+        warnings.push(v1::Warning {
+            text: "the managers did not confirm in time that they have a majority".to_owned(),
+            hint: "run coffer status on a manager; this node's tasks keep running".to_owned(),
+            urgent: true,
+            id: "no-majority".to_owned(),
+        });
+    }
+    warnings.extend(local_expiry_warning(expired).map(warning));
+    warnings.extend(driver_warning(needs_driver.then(coffer_os::hostname).as_slice()).map(warning));
+
     v1::StatusResponse {
         cluster_id: worker.membership().cluster.to_string(),
         node_id: worker.node_id().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         certificate_expiry: worker.claim().map_or(0, |claim| claim.not_after_secs),
-        warnings: warnings.collect(),
+        warnings,
         worker: Some(v1::WorkerState {
-            manager_addr: manager_peer.map_or_else(String::new, |peer| peer.addr),
+            manager_addr: manager_peer.map_or_default(|peer| peer.addr),
         }),
         ..v1::StatusResponse::default()
     }
@@ -83,26 +85,27 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
     let state = &view.state;
     let permissions = reader.permissions_in(&view.state);
     permissions.filter_health_facts(state, &mut facts);
+
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
     if !permissions.may(Verb::See, Kind::Secret, "*") {
         // Hide failure messages from this caller, because they may name a secret.
-        controllers
-            .iter_mut()
-            .filter(|controller| !controller.failure.is_empty())
-            .for_each(|controller| HIDDEN.clone_into(&mut controller.failure));
+        for controller in controllers.iter_mut().filter(|controller| !controller.failure.is_empty())
+        {
+            HIDDEN.clone_into(&mut controller.failure);
+        }
     }
+
     let warnings = warnings(&facts).into_iter().map(warning);
     let volumes = permissions
         .list(Kind::Service, state.services(), None)
         .filter(|service| service.spec.is_volume())
         .count();
+
     v1::StatusResponse {
         cluster_id: manager.membership().cluster.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         term: raft_status.term,
-        leader_id: raft_status
-            .leader_member()
-            .map_or_else(String::new, |member| member.node_id.clone()),
+        leader_id: raft_status.leader_member().map_or_default(|member| member.node_id.clone()),
         applied: raft_status.applied_index,
         last: facts.last_index,
         snapshot: raft_status.snapshot_index,
@@ -159,10 +162,6 @@ pub(in crate::api) fn settings(cluster: &Cluster) -> v1::ClusterSettings {
 fn certificate_expiry_secs(manager: &Manager, state: &State) -> u64 {
     let in_use = || own_certificate::current_claim(manager).map_or(0, |claim| claim.not_after_secs);
     state.node(manager.node_id()).map_or_else(in_use, |node| node.certificate_expiry_secs)
-}
-
-fn nanos(timestamp: Timestamp) -> i64 {
-    saturate(timestamp.nanos())
 }
 
 fn controller((name, status): (&'static str, ControllerStatus)) -> v1::ControllerState {

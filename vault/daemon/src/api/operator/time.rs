@@ -1,15 +1,16 @@
 //! `Cluster.Time`, which shows the cluster's time, sets it back, or ends a hold.
 
+use std::time::Duration;
+
 use coffer_core::cluster::hold::TimeChange;
 use coffer_core::limits::CLOCK_WRONG_NS;
 use coffer_core::state::RevivedCredentials;
-use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext, TimeError};
 use coffer_proto::v1;
 use coffer_proto::v1::time_request::Change;
 use tonic::Status;
 
-use crate::api::convert::nanos;
+use crate::api::convert::{nanos, timestamp};
 
 pub(super) async fn change(
     manager: &Manager,
@@ -18,8 +19,7 @@ pub(super) async fn change(
 ) -> Result<(), Status> {
     match change {
         Some(Change::SetBack(confirmed)) => {
-            let confirmed = Timestamp::from_nanos(confirmed.try_into().unwrap_or(0));
-            manager.set_time_back(context, confirmed).await?;
+            manager.set_time_back(context, timestamp(confirmed)).await?;
         }
         Some(Change::EndHold(true)) => {
             manager.act_for(context, TimeChange::EndHold.into()).await?;
@@ -34,7 +34,8 @@ pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Stat
     let times = manager.times();
     let median = times.median.ok_or(TimeError::ClocksUnknown)?;
 
-    let is_ahead = times.lead_ns() > Some(CLOCK_WRONG_NS);
+    // If the time is ahead of the clocks, show which credentials setting it back would revive.
+    let is_ahead = times.lead_ns().is_some_and(|lead_ns| lead_ns > CLOCK_WRONG_NS);
     let RevivedCredentials { listed, count, shortened_ns } = if is_ahead {
         view.run_blocking(move |state| state.revived_at(times.stamp, median)).await
     } else {
@@ -52,9 +53,9 @@ pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Stat
         clocks: nanos(median),
         is_ahead,
         hold_since: hold.map(|hold| nanos(hold.since)),
-        hold_left_secs: hold.map_or(0, |hold| hold.left_ns / 1_000_000_000),
+        hold_left_secs: hold.map_or(0, |hold| Duration::from_nanos(hold.left_ns).as_secs()),
         revived: revived.collect(),
         revived_count: count,
-        shortened_secs: shortened_ns / 1_000_000_000,
+        shortened_secs: Duration::from_nanos(shortened_ns).as_secs(),
     })
 }

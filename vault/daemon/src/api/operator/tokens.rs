@@ -1,35 +1,33 @@
 //! The `Tokens` service, which manages join tokens other than the two default ones.
 
 use coffer_core::cluster::join_token::{JoinTokenStatus, Token};
-use coffer_core::node::Role;
-use coffer_core::number::saturate;
 use coffer_core::time::Timestamp;
 use coffer_manager::{CreateTokenError, JoinTokenOptions};
 use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status};
 
-use crate::api::{convert, errors};
+use super::nodes;
+use crate::api::convert::{self, nanos};
+use crate::api::enums::ToWire as _;
+use crate::api::errors::invalid;
+use crate::api::{Reply, errors};
 use crate::node::Daemon;
 
 impl Tokens for Daemon {
     async fn create(
         &self,
         request: Request<v1::CreateTokenRequest>,
-    ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
-        let request = request.into_inner();
-        let role = v1::NodeRole::try_from(request.role);
-        let role = match role.map_err(|_| Status::invalid_argument("unknown role"))? {
-            v1::NodeRole::Worker => Role::Worker,
-            v1::NodeRole::Manager => Role::Manager,
-        };
-        let v1::CreateTokenRequest { ttl_secs, uses, .. } = request;
-        let options = JoinTokenOptions { role, ttl_secs, uses_max: uses, returning: None };
+    ) -> Reply<v1::CreateTokenResponse> {
+        let context = convert::request_context(&request);
+        let v1::CreateTokenRequest { role, ttl_secs, uses } = request.into_inner();
+        let role = v1::NodeRole::try_from(role).map_err(|_| invalid("unknown role"))?;
+        let options =
+            JoinTokenOptions { role: nodes::role(role), ttl_secs, uses_max: uses, returning: None };
 
         let manager = self.manager()?;
-        let created = manager.create_token(context, options).await;
-        let (id, token) = created.map_err(|error| token_error_status(&error))?;
+        let (id, token) =
+            manager.create_token(context, options).await.map_err(token_error_status)?;
 
         let (_, local) = self.cluster().await?;
         let view = manager.consensus().view();
@@ -45,10 +43,7 @@ impl Tokens for Daemon {
         Ok(convert::response_for_objects(response, vec![id.object()]))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListTokensRequest>,
-    ) -> Result<Response<v1::ListTokensResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListTokensRequest>) -> Reply<v1::ListTokensResponse> {
         let (manager, view, _) = self.view_for(&request).await?;
         // The state's clock only advances on writes. Use the current time if it is later, because a
         // token may have expired since the last write.
@@ -57,11 +52,8 @@ impl Tokens for Daemon {
         Ok(Response::new(v1::ListTokensResponse { tokens, index: view.state.index() }))
     }
 
-    async fn revoke(
-        &self,
-        request: Request<v1::RevokeTokenRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn revoke(&self, request: Request<v1::RevokeTokenRequest>) -> Reply<v1::ChangeResponse> {
+        let context = convert::request_context(&request);
         let manager = self.manager()?;
         let index = manager.revoke_token(context, &request.into_inner().reference).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
@@ -69,11 +61,6 @@ impl Tokens for Daemon {
 }
 
 fn token_message(token: &Token, now: Timestamp) -> v1::Token {
-    let nanos = |timestamp: Timestamp| saturate::<i64>(timestamp.nanos());
-    let role = match token.role {
-        Role::Worker => v1::NodeRole::Worker,
-        Role::Manager => v1::NodeRole::Manager,
-    };
     let status = match token.status(now) {
         JoinTokenStatus::Valid => v1::TokenStatus::Good,
         JoinTokenStatus::Expired => v1::TokenStatus::Expired,
@@ -82,7 +69,7 @@ fn token_message(token: &Token, now: Timestamp) -> v1::Token {
     };
     v1::Token {
         id: token.id.to_string(),
-        role: role.into(),
+        role: token.role.to_wire(),
         status: status.into(),
         created_at: nanos(token.created_at),
         expires_at: token.expires_at.map(nanos),
@@ -91,11 +78,11 @@ fn token_message(token: &Token, now: Timestamp) -> v1::Token {
     }
 }
 
-pub(in crate::api) fn token_error_status(error: &CreateTokenError) -> Status {
+pub(in crate::api) fn token_error_status(error: CreateTokenError) -> Status {
     match error {
         CreateTokenError::Ttl { .. } | CreateTokenError::Return { .. } | CreateTokenError::Uses => {
             Status::invalid_argument(error.to_string())
         }
-        CreateTokenError::Call(error) => errors::call_error_status(error),
+        CreateTokenError::Call(error) => errors::call_error_status(&error),
     }
 }

@@ -5,8 +5,9 @@ use coffer_core::name::SecretName;
 use coffer_core::state::{State, Transfer};
 use coffer_core::time::Timestamp;
 use coffer_proto::v1;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
+use crate::api::Reply;
 use crate::api::convert::{self, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
@@ -18,7 +19,7 @@ const IDENTITIES_NAMED: usize = 100;
 pub(super) async fn plan(
     daemon: &Daemon,
     request: Request<v1::PlanTransferRequest>,
-) -> Result<Response<v1::TransferPlan>, Status> {
+) -> Reply<v1::TransferPlan> {
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let v1::PlanTransferRequest { source, target, is_move } = request.into_inner();
     let target = SecretName::parse(&target).map_err(RequestError::from)?;
@@ -60,8 +61,8 @@ pub(super) async fn apply(
     daemon: &Daemon,
     transfer: Transfer,
     request: Request<v1::TransferRequest>,
-) -> Result<Response<v1::ChangeResponse>, Status> {
-    let context = request_context(&request, &[])?;
+) -> Reply<v1::ChangeResponse> {
+    let context = request_context(&request);
     let manager = daemon.manager()?;
     let v1::TransferRequest { source, target } = request.into_inner();
     let target = SecretName::parse(&target).map_err(RequestError::from)?;

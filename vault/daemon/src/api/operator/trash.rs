@@ -4,37 +4,35 @@ use coffer_core::access::Kind;
 use coffer_core::name::Folded;
 use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashPosition};
 use coffer_core::secret::{Class, Secret};
-use coffer_core::state::filter::Filters;
 use coffer_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::listing::Scan;
+use super::listing::{Scan, parse_filters};
+use crate::api::Reply;
 use crate::api::convert::{self, request_context};
-use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
 pub(super) async fn list(
     daemon: &Daemon,
     request: Request<v1::ListSecretsRequest>,
-) -> Result<Response<v1::ListDeletedResponse>, Status> {
+) -> Reply<v1::ListDeletedResponse> {
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let state = &view.state;
     let request = request.into_inner();
     let now = manager.now();
 
-    let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
-    let filters = Filters::parse(Class::Secret, pairs).map_err(RequestError::from)?;
+    let filters = parse_filters(Class::Secret, &request.filters)?;
     let after = parse_cursor(&request.after);
 
-    let mut page = convert::Page::new(convert::page(request.limit, "").1);
+    let mut page = convert::Page::new(convert::page_size(request.limit));
     let mut scan = Scan::default();
     let visible = permissions.visible_patterns(Kind::Secret).into_iter();
     for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
         let Secret { id, name, labels, .. } = &deleted.secret;
         scan.visit(&deleted.secret).await;
-        if !filters.matches(*id, &name.folded(), labels)
-            || !filters.matches_expiry(&deleted.secret, now)
-        {
+        let is_match = filters.matches(*id, &name.folded(), labels)
+            && filters.matches_expiry(&deleted.secret, now);
+        if !is_match {
             continue;
         }
 
@@ -46,6 +44,7 @@ pub(super) async fn list(
             expires_at: convert::nanos(state.expiry_of(deleted)),
             is_name_taken: state.secrets().by_name(&name.folded()).is_some(),
         };
+        // Several deleted secrets can have the same name, so the cursor includes the log index.
         let cursor = format!("{} {name}", deleted.index());
         if !page.push_sized(&cursor, message, labels.memory_bytes()) {
             break;
@@ -64,8 +63,8 @@ fn parse_cursor(text: &str) -> Option<TrashPosition> {
 pub(super) async fn undelete(
     daemon: &Daemon,
     request: Request<v1::UndeleteSecretsRequest>,
-) -> Result<Response<v1::ChangeResponse>, Status> {
-    let context = request_context(&request, &[])?;
+) -> Reply<v1::ChangeResponse> {
+    let context = request_context(&request);
     let references = request.into_inner().references;
     if !(1..=TRASH_BATCH_MAX).contains(&references.len()) {
         return Err(Status::invalid_argument(format!("expected 1 to {TRASH_BATCH_MAX} secrets")));
@@ -77,8 +76,8 @@ pub(super) async fn undelete(
 pub(super) async fn purge(
     daemon: &Daemon,
     request: Request<v1::RemoveSecretRequest>,
-) -> Result<Response<v1::PurgeSecretResponse>, Status> {
-    let context = request_context(&request, &[])?;
+) -> Reply<v1::PurgeSecretResponse> {
+    let context = request_context(&request);
     let reference = request.into_inner().reference;
     let (changed, remaining) = daemon.manager()?.purge_secret(context, &reference).await?;
     Ok(Response::new(v1::PurgeSecretResponse { index: changed.index, has_deleted: remaining > 0 }))

@@ -20,11 +20,9 @@ use coffer_tls::issuer_roots;
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use super::identities::{
-    decode_binding, encode_token, expiry_from_nanos, invalid, new_identity_change,
-};
+use super::identities::{decode_binding, encode_token, expiry_from_nanos, new_identity_change};
 use super::login;
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::{OrStatus as _, invalid};
 
 pub(super) fn decode_issuer(request: &v1::SetIssuerRequest) -> Result<Issuer, Status> {
     let issuer = Issuer::parse(&request.issuer).or_status()?;
@@ -113,21 +111,25 @@ pub(super) async fn add_login(
     let token = change.add_token.as_ref().map(encode_token);
 
     let action = Action::Access(PolicyChange::Identity(Box::new(change)));
+    // Check now, because building the login line may create the API root. The change itself comes
+    // last, so that a failure to build the line leaves no unusable token behind.
     manager.check_permission(&context, &action).await?;
 
     let view = manager.read().await?;
     // Consul's clients never log in, so their tokens do not need the API port.
     let ports = manager.metrics().clients.port_status();
     let has_only_consul = ports.port.is_none() && ports.consul.is_some();
-    let line = if has_only_consul && token.is_some() && addr.is_empty() {
+    let is_for_consul = has_only_consul && token.is_some() && addr.is_empty();
+    let line = if is_for_consul {
         String::new()
     } else {
         let addr = login::resolve_login_addr(manager, &view.state, &addr)?;
         login::build_login_line(manager, addr, None).await?
     };
 
+    let index = manager.act_for(context, action).await?.index;
     Ok(v1::AddLoginResponse {
-        index: manager.act_for(context, action).await?.index,
+        index,
         line,
         audience: jwt::audience(manager.membership().cluster.as_str()),
         token,

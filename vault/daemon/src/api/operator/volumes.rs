@@ -17,17 +17,16 @@ use tonic::{Request, Response, Status};
 
 use super::holders::{self, HELD_SHOWN_MAX};
 use super::services::change_response;
+use crate::api::Reply;
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert::{self, nanos};
 use crate::api::enums::ToWire as _;
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::{OrStatus as _, invalid};
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
 /// The number of nodes whose errors are included in one response.
 const ERRORS_SHOWN_MAX: usize = 100;
-
-type Reply<T> = Result<Response<T>, Status>;
 
 impl Volumes for Daemon {
     type WatchVolumeStream = ResponseStream<v1::Volume>;
@@ -36,7 +35,7 @@ impl Volumes for Daemon {
         &self,
         request: Request<v1::CreateVolumeRequest>,
     ) -> Reply<ChangeResponse> {
-        let context = convert::request_context(&request, &request.get_ref().request_id)?;
+        let context = convert::idempotent_context(&request, &request.get_ref().request_id)?;
         let (manager, view, permissions) = self.view_for(&request).await?;
         let spec = request.into_inner().spec.unwrap_or_default();
         let spec =
@@ -48,7 +47,7 @@ impl Volumes for Daemon {
         &self,
         request: Request<v1::UpdateVolumeRequest>,
     ) -> Reply<ChangeResponse> {
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let v1::UpdateVolumeRequest { spec, expected, force, skip_failing, leave_stopped } =
             request.into_inner();
@@ -95,11 +94,7 @@ impl Volumes for Daemon {
         let volume =
             permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
         let message = details(&manager, &view.state, &permissions, volume);
-        Ok(convert::response_for_named_object(
-            message,
-            volume.id.object(),
-            volume.spec.name.as_str(),
-        ))
+        Ok(convert::response_for_service(message, volume))
     }
 
     async fn watch_volume(
@@ -117,18 +112,14 @@ impl Volumes for Daemon {
                 Ok(details(manager, &view.state, permissions, volume))
             },
         );
-        Ok(convert::response_for_named_object(
-            changes,
-            volume.id.object(),
-            volume.spec.name.as_str(),
-        ))
+        Ok(convert::response_for_service(changes, volume))
     }
 
     async fn evict_volume(
         &self,
         request: Request<v1::EvictVolumeRequest>,
     ) -> Reply<ChangeResponse> {
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let volume =
             permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
@@ -140,7 +131,7 @@ impl Volumes for Daemon {
         &self,
         request: Request<v1::RemoveVolumeRequest>,
     ) -> Reply<ChangeResponse> {
-        let context = convert::request_context(&request, &[])?.forced_if(request.get_ref().force);
+        let context = convert::request_context(&request).forced_if(request.get_ref().force);
         let (manager, view, permissions) = self.view_for(&request).await?;
         let volume =
             permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
@@ -165,21 +156,7 @@ async fn prepare_spec(
     mut message: v1::VolumeSpec,
     listed: &BTreeSet<NodeId>,
 ) -> Result<VolumeSpec, Status> {
-    let references = match &mut message.placement {
-        Some(placement) if placement.nodes.len() > NODES_MAX => {
-            return Err(Status::invalid_argument(format!(
-                "too many nodes: the limit is {NODES_MAX}"
-            )));
-        }
-        Some(placement) => std::mem::take(&mut placement.nodes),
-        None if state.nodes().count() == 1 => vec!["self".to_owned()],
-        None => {
-            return Err(Status::invalid_argument(
-                "choose the volume's nodes with --node, --constraint or --all-nodes. Root on those nodes can read it",
-            ));
-        }
-    };
-
+    let references = take_node_references(state, &mut message)?;
     let mut spec = message::decode_volume(message).map_err(RequestError::from)?;
     let required = RequiredPermission::new(Verb::Write, Kind::Service, spec.name.as_str());
     permissions.require(&RequiredPermission { is_volume: true, ..required }).or_status()?;
@@ -201,11 +178,30 @@ async fn prepare_spec(
     }
 
     if spec.has_roots {
+        // This creates the workload CA if there is none yet.
         Box::pin(manager.workload_view()).await?;
     }
     Ok(spec)
 }
 
+/// Takes the references to nodes out of a spec. Only a single-node cluster has a default placement.
+fn take_node_references(
+    state: &State,
+    message: &mut v1::VolumeSpec,
+) -> Result<Vec<String>, Status> {
+    match &mut message.placement {
+        Some(placement) if placement.nodes.len() > NODES_MAX => {
+            Err(invalid(format_args!("too many nodes: the limit is {NODES_MAX}")))
+        }
+        Some(placement) => Ok(std::mem::take(&mut placement.nodes)),
+        None if state.nodes().count() == 1 => Ok(vec!["self".to_owned()]),
+        None => Err(Status::invalid_argument(
+            "choose the volume's nodes with --node, --constraint or --all-nodes. Root on those nodes can read it",
+        )),
+    }
+}
+
+/// Describes a volume, without its copies and holders.
 fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Volume {
     let name = volume.spec.name.as_str();
     let is_hidden = !permissions.may_see_contents(volume);
@@ -216,7 +212,13 @@ fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Vo
     });
 
     let copies = state.copies(volume);
-    let ready = copies.iter().filter(|(state, ..)| *state == CopyState::Ready).count();
+    let ready = copies.iter().filter(|(copy_state, ..)| *copy_state == CopyState::Ready).count();
+    // The copies are sorted with the worst state first.
+    let worst_state = match copies.first() {
+        Some((copy_state, ..)) => copy_state.to_wire(),
+        None => VolumeState::Unplaced.into(),
+    };
+
     v1::Volume {
         id: volume.id.to_string(),
         version_index: volume.meta.version_index,
@@ -224,9 +226,7 @@ fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Vo
         updated_at: nanos(volume.meta.updated_at),
         spec: Some(v1::VolumeSpec { placement, ..message::encode_volume(name, contents) }),
         is_hidden,
-        state: copies
-            .first()
-            .map_or_else(|| VolumeState::Unplaced.into(), |(state, ..)| state.to_wire()),
+        state: worst_state,
         ready_nodes: saturate(ready),
         total_nodes: saturate(copies.len()),
         ..v1::Volume::default()

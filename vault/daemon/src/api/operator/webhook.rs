@@ -13,23 +13,21 @@ use coffer_raft::View;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
+use crate::api::Reply;
 use crate::api::convert::request_context;
+use crate::api::errors::invalid;
 use crate::node::Daemon;
 
 impl v1::webhook_server::Webhook for Daemon {
-    async fn set(
-        &self,
-        request: Request<v1::SetWebhookRequest>,
-    ) -> Result<Response<v1::SetWebhookResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn set(&self, request: Request<v1::SetWebhookRequest>) -> Reply<v1::SetWebhookResponse> {
+        let context = request_context(&request);
         let manager = self.manager()?;
         let v1::SetWebhookRequest { url, key, ca } = request.into_inner();
         let url = Zeroizing::new(url);
         let is_generated = key.is_none();
         let generate = || encode_key(&*Zeroizing::<[u8; 32]>::new(entropy::random()));
         let key = key.map_or_else(generate, Zeroizing::new);
-        let endpoint = Endpoint::parse(&url, &key, &ca)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let endpoint = Endpoint::parse(&url, &key, &ca).map_err(invalid)?;
         if endpoint.ca().is_some() && coffer_tls::issuer_roots(endpoint.ca()).is_err() {
             return Err(Status::invalid_argument("--ca must contain a CA certificate in PEM"));
         }
@@ -38,10 +36,7 @@ impl v1::webhook_server::Webhook for Daemon {
         Ok(Response::new(v1::SetWebhookResponse { generated_key }))
     }
 
-    async fn inspect(
-        &self,
-        request: Request<v1::WebhookRequest>,
-    ) -> Result<Response<v1::WebhookState>, Status> {
+    async fn inspect(&self, request: Request<v1::WebhookRequest>) -> Reply<v1::WebhookState> {
         let (manager, view, _) = self.view_for(&request).await?;
         let (cluster, webhook) = require_webhook(&view)?;
         let endpoint = manager.open_webhook(cluster)?;
@@ -56,10 +51,7 @@ impl v1::webhook_server::Webhook for Daemon {
         }))
     }
 
-    async fn test(
-        &self,
-        request: Request<v1::WebhookRequest>,
-    ) -> Result<Response<v1::WebhookResponse>, Status> {
+    async fn test(&self, request: Request<v1::WebhookRequest>) -> Reply<v1::WebhookResponse> {
         let (manager, view, _) = self.view_for(&request).await?;
         let (cluster, _) = require_webhook(&view)?;
         let message = Message::test(cluster.id, manager.now());
@@ -72,11 +64,8 @@ impl v1::webhook_server::Webhook for Daemon {
         Ok(Response::new(v1::WebhookResponse {}))
     }
 
-    async fn remove(
-        &self,
-        request: Request<v1::WebhookRequest>,
-    ) -> Result<Response<v1::WebhookResponse>, Status> {
-        let context = request_context(&request, &[])?;
+    async fn remove(&self, request: Request<v1::WebhookRequest>) -> Reply<v1::WebhookResponse> {
+        let context = request_context(&request);
         let manager = self.manager()?;
         let action = Action::Cluster(ClusterAction::Webhook(WebhookChange::Remove));
         manager.act_for(context, action).await?;

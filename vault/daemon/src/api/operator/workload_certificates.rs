@@ -14,11 +14,13 @@ use coffer_pki::workload::{Csr, NAMES_MAX, Name, Reason, Serial, Usage};
 use coffer_proto::v1;
 use coffer_proto::v1::cert_profiles_server::CertProfiles;
 use coffer_proto::v1::certs_server::Certs;
+use coffer_raft::View;
 use tonic::{Request, Response, Status};
 
-use crate::api::convert;
+use crate::api::convert::{non_empty, non_zero};
 use crate::api::enums::ToWire as _;
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::{OrStatus as _, invalid};
+use crate::api::{Reply, convert};
 use crate::node::Daemon;
 
 /// A page ends after this many names, or after this many records were examined.
@@ -28,11 +30,8 @@ const PAGE_SCAN_MAX: usize = 10_000;
 const TASK_CERTS_MAX: usize = 4_000;
 
 impl Certs for Daemon {
-    async fn sign(
-        &self,
-        request: Request<v1::SignCertRequest>,
-    ) -> Result<Response<v1::SignCertResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+    async fn sign(&self, request: Request<v1::SignCertRequest>) -> Reply<v1::SignCertResponse> {
+        let context = convert::request_context(&request);
         let sign_request = parse_sign(request.into_inner())?;
         let signed = self.manager()?.sign_for_user(&context, &sign_request).await?;
         Ok(Response::new(v1::SignCertResponse {
@@ -44,34 +43,26 @@ impl Certs for Daemon {
         }))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListCertsRequest>,
-    ) -> Result<Response<v1::ListCertsResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListCertsRequest>) -> Reply<v1::ListCertsResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let query = request.get_ref();
         let now_secs = manager.wall_time().secs();
         let name = non_empty(&query.name).map(Name::parse).transpose().map_err(invalid)?;
-
-        let is_match = |record: &Record| {
-            let request = &record.request;
-            let service = request.variables.service.as_deref().unwrap_or_default();
-            permissions.can_see_certificate(record)
-                && name.as_ref().is_none_or(|name| request.names.contains(name))
-                && matches_filter(&query.profile, &request.profile)
-                && matches_filter(&query.service, service)
-        };
         let after = non_empty(&query.after).map(parse_position).transpose()?;
 
         let mut page = v1::ListCertsResponse::default();
         let mut name_count = 0;
-        for (count, record) in (1..).zip(view.state.workload().records.after(after)) {
-            let status = is_match(record).then(|| view.state.certificate_status(record, now_secs));
-            if let Some(status) = status.filter(|status| query.all || status.is_in_use()) {
+        for (scanned, record) in (1..).zip(view.state.workload().records.after(after)) {
+            if permissions.can_see_certificate(record)
+                && matches_query(record, query, name.as_ref())
+                && let status = view.state.certificate_status(record, now_secs)
+                && (query.all || status.is_in_use())
+            {
                 name_count += record.request.names.len();
                 page.certs.push(cert(record, status));
             }
-            if name_count >= PAGE_NAMES_MAX || count >= PAGE_SCAN_MAX {
+
+            if name_count >= PAGE_NAMES_MAX || scanned >= PAGE_SCAN_MAX {
                 page.next = format!("{}.{}", record.expiry_secs, record.serial);
                 break;
             }
@@ -79,10 +70,7 @@ impl Certs for Daemon {
         Ok(Response::new(page))
     }
 
-    async fn inspect(
-        &self,
-        request: Request<v1::InspectCertRequest>,
-    ) -> Result<Response<v1::Cert>, Status> {
+    async fn inspect(&self, request: Request<v1::InspectCertRequest>) -> Reply<v1::Cert> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let record =
             permissions.find_certificate(&view.state, &request.get_ref().serial).or_status()?;
@@ -92,53 +80,39 @@ impl Certs for Daemon {
         )))
     }
 
-    async fn revoke(
-        &self,
-        request: Request<v1::RevokeCertRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    async fn revoke(&self, request: Request<v1::RevokeCertRequest>) -> Reply<v1::ChangeResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let query = request.get_ref();
-        let reason = non_empty(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
-        let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
+        let reason = match query.reason.as_str() {
+            "" => Reason::Unspecified,
+            text => Reason::parse(text).ok_or_else(|| invalid("unknown revocation reason"))?,
+        };
 
-        if let Some(requester) = non_empty(&query.requester).map(str::to_owned) {
+        // Only a single certificate with a record can be checked against the caller's names.
+        let is_by_requester = !query.requester.is_empty();
+        if is_by_requester || query.is_unlisted {
             permissions
                 .require(&RequiredPermission::on_all(Verb::Write, Kind::Cert))
                 .or_status()?;
-            let serials = view
-                .run_blocking(move |state| {
-                    state.workload().records.charged(|record| record.belongs_to(&requester))
-                })
-                .await;
-            if serials.is_empty() {
-                return Err(Status::not_found(
-                    "this requester has no certificates left to revoke: expected 'team PATTERN', 'user NAME', 'service NAME' or 'acme ID'",
-                ));
-            }
-            let context = convert::request_context(&request, &[])?;
+        }
+
+        if is_by_requester {
+            let serials = serials_of_requester(&view, query.requester.clone()).await?;
+            let context = convert::request_context(&request);
             let index =
                 self.manager()?.release_certificates(&context, &serials, Some(reason)).await?;
             return Ok(Response::new(v1::ChangeResponse { index }));
         }
 
         let serial = if query.is_unlisted {
-            permissions
-                .require(&RequiredPermission::on_all(Verb::Write, Kind::Cert))
-                .or_status()?;
-            let serial = Serial::parse(&query.serial.replace(':', "").to_ascii_lowercase());
-            serial.filter(|serial| serial.is_workload()).ok_or_else(|| {
-                invalid("expected the full serial number of a workload certificate")
-            })?
+            parse_full_serial(&query.serial)?
         } else {
             permissions.find_certificate(&view.state, &query.serial).or_status()?.serial
         };
         self.change_certs(&request, CertAction::Revoke(serial, reason)).await
     }
 
-    async fn renew(
-        &self,
-        request: Request<v1::RenewCertsRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    async fn renew(&self, request: Request<v1::RenewCertsRequest>) -> Reply<v1::ChangeResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let service = permissions
             .find_service_or_volume(&view.state, &request.get_ref().service)
@@ -146,10 +120,7 @@ impl Certs for Daemon {
         self.change_certs(&request, CertAction::Renew(service.id)).await
     }
 
-    async fn tasks(
-        &self,
-        request: Request<v1::TaskCertsRequest>,
-    ) -> Result<Response<v1::TaskCertsResponse>, Status> {
+    async fn tasks(&self, request: Request<v1::TaskCertsRequest>) -> Reply<v1::TaskCertsResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let state = &view.state;
         let now_secs = manager.wall_time().secs();
@@ -159,27 +130,52 @@ impl Certs for Daemon {
         let mut certs: Vec<_> = state.task_certificates(service).collect();
         let omitted = certs.len().saturating_sub(TASK_CERTS_MAX);
         if omitted > 0 {
+            // Keep the ones that need attention.
             certs.sort_by_cached_key(|cert| (cert.is_current(state, now_secs), cert.is_loaded()));
         }
 
-        let to_message = |cert: &TaskCertificateState<'_>| v1::TaskCert {
-            task_id: cert.task.id.to_string(),
-            task: cert.task_name(),
-            node: state.node_name(cert.task.node),
-            target: cert.grant.target.clone(),
-            serial: cert.record.map_or_else(String::new, |record| record.serial.to_string()),
-            expires_at: cert.record.map_or(0, |record| record.expiry_secs),
-            is_current: cert.is_current(state, now_secs),
-            is_loaded: cert.is_loaded(),
-            error: cert.holding.map_or_else(String::new, |holding| holding.report.error.clone()),
-            reported_at: cert.holding.map_or(0, |holding| holding.at_secs),
-            ..worst_holder(state, cert, now_secs)
-        };
-
+        let shown = certs.iter().take(TASK_CERTS_MAX).map(|cert| task_cert(state, cert, now_secs));
         Ok(Response::new(v1::TaskCertsResponse {
-            certs: certs.iter().take(TASK_CERTS_MAX).map(to_message).collect(),
+            certs: shown.collect(),
             omitted: saturate(omitted),
         }))
+    }
+}
+
+/// Returns the certificates that count against a requester. It is an error if there are none.
+async fn serials_of_requester(view: &View, requester: String) -> Result<Vec<Serial>, Status> {
+    let search = view.run_blocking(move |state| {
+        state.workload().records.charged(|record| record.belongs_to(&requester))
+    });
+    let serials = search.await;
+    if serials.is_empty() {
+        return Err(Status::not_found(
+            "this requester has no certificates left to revoke: expected 'team PATTERN', 'user NAME', 'service NAME' or 'acme ID'",
+        ));
+    }
+    Ok(serials)
+}
+
+/// Parses a workload certificate's serial number, in either case and with optional colons.
+fn parse_full_serial(text: &str) -> Result<Serial, Status> {
+    Serial::parse(&text.replace(':', "").to_ascii_lowercase())
+        .filter(|serial| serial.is_workload())
+        .ok_or_else(|| invalid("expected the full serial number of a workload certificate"))
+}
+
+fn task_cert(state: &State, cert: &TaskCertificateState<'_>, now_secs: u64) -> v1::TaskCert {
+    v1::TaskCert {
+        task_id: cert.task.id.to_string(),
+        task: cert.task_name(),
+        node: state.node_name(cert.task.node),
+        target: cert.grant.target.clone(),
+        serial: cert.record.map_or_default(|record| record.serial.to_string()),
+        expires_at: cert.record.map_or(0, |record| record.expiry_secs),
+        is_current: cert.is_current(state, now_secs),
+        is_loaded: cert.is_loaded(),
+        error: cert.holding.map_or_default(|holding| holding.report.error.clone()),
+        reported_at: cert.holding.map_or(0, |holding| holding.at_secs),
+        ..worst_holder(state, cert, now_secs)
     }
 }
 
@@ -204,7 +200,7 @@ impl CertProfiles for Daemon {
     async fn put(
         &self,
         mut request: Request<v1::PutCertProfileRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    ) -> Reply<v1::ChangeResponse> {
         let message = request.get_mut().profile.take().unwrap_or_default();
         let spec = ProfileSpec {
             name: message.name,
@@ -212,11 +208,11 @@ impl CertProfiles for Daemon {
             ip: message.ip,
             allows_wildcards: message.allows_wildcards,
             usage: parse_usage(&message.usage)?,
-            ttl_secs: Some(message.ttl_secs).filter(|secs| *secs > 0),
-            max_ttl_secs: Some(message.max_ttl_secs).filter(|secs| *secs > 0),
+            ttl_secs: non_zero(message.ttl_secs),
+            max_ttl_secs: non_zero(message.max_ttl_secs),
             common_name: message.common_name,
             trust_domain: message.trust_domain,
-            per_hour: Some(message.per_hour).filter(|count| *count > 0),
+            per_hour: non_zero(message.per_hour),
         };
         let profile = Profile::parse(spec).or_status()?;
         let expected = request.get_ref().expected;
@@ -226,7 +222,7 @@ impl CertProfiles for Daemon {
     async fn list(
         &self,
         request: Request<v1::ListCertProfilesRequest>,
-    ) -> Result<Response<v1::ListCertProfilesResponse>, Status> {
+    ) -> Reply<v1::ListCertProfilesResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let is_visible =
             |name: &str| name == DEFAULT_PROFILE || permissions.may(Verb::See, Kind::Cert, name);
@@ -239,7 +235,7 @@ impl CertProfiles for Daemon {
     async fn remove(
         &self,
         request: Request<v1::RemoveCertProfileRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    ) -> Reply<v1::ChangeResponse> {
         let name = non_empty(&request.get_ref().name)
             .ok_or_else(|| invalid("expected a profile's name"))?;
         let name = Profile::parse_name(name).or_status()?;
@@ -252,23 +248,23 @@ impl Daemon {
         &self,
         request: &Request<T>,
         action: CertAction,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = convert::request_context(request, &[])?;
+    ) -> Reply<v1::ChangeResponse> {
+        let context = convert::request_context(request);
         let index = self.manager()?.act_for(context, Action::Cert(action)).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 }
 
-fn non_empty(text: &str) -> Option<&str> {
-    Some(text).filter(|text| !text.is_empty())
+/// Returns whether a certificate passes a query's filters. `name` is its parsed name filter.
+fn matches_query(record: &Record, query: &v1::ListCertsRequest, name: Option<&Name>) -> bool {
+    let request = &record.request;
+    name.is_none_or(|name| request.names.contains(name))
+        && matches_filter(&query.profile, &request.profile)
+        && matches_filter(&query.service, request.variables.service.as_deref().unwrap_or_default())
 }
 
 fn matches_filter(filter: &str, value: &str) -> bool {
     filter.is_empty() || filter.eq_ignore_ascii_case(value)
-}
-
-fn invalid(error: impl ToString) -> Status {
-    Status::invalid_argument(error.to_string())
 }
 
 fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
@@ -283,6 +279,7 @@ fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
         let parsed = request.names.iter().map(|name| Name::parse(name).map_err(invalid));
         parsed.collect::<Result<_, _>>()?
     };
+    // Remove duplicates without changing the order.
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
 

@@ -104,7 +104,7 @@ impl RemoteCaller {
         permissions_of(daemon, key)
             .require_login_from(from)
             .err()
-            .map_or_else(String::new, |refusal| refusal.text)
+            .map_or_default(|refusal| refusal.text)
     }
 
     /// Completes when the connection must close. A peer with an unknown key has `login_timeout` to

@@ -71,7 +71,7 @@ impl TlsFiles {
         [&self.ca, &self.certificate, &self.key].map(|path| {
             // Follow symlinks, which may be repointed.
             let metadata = fs::metadata(path).ok();
-            metadata.map_or_else(Default::default, |metadata| {
+            metadata.map_or_default(|metadata| {
                 (
                     metadata.dev(),
                     metadata.ino(),

@@ -104,33 +104,47 @@ impl Source {
             };
 
             let start = Instant::now();
-            match nodes.fetch_page(&self.node, request).await {
-                Ok(page) => {
-                    notices.extend(self.gap(&page).filter(|_| !backwards));
-                    self.buffer_page(page, backwards);
-                }
+            let page = match nodes.fetch_page(&self.node, request).await {
+                Ok(page) => page,
                 Err(reason) => {
-                    let text = format!("records from {} are missing: {reason}", self.node.hostname);
-                    notices.extend(self.retry_at.is_none().then_some(Part::Missing(text)));
-                    // Back off so that a hung node delays the others at most a quarter of the time.
-                    let pause = Duration::from_secs(1) + 3 * start.elapsed();
-                    self.retry_at = Some(Instant::now() + pause);
-                    self.is_done = true;
+                    notices.extend(self.mark_unreachable(&reason, start.elapsed()));
+                    break;
                 }
+            };
+
+            if !backwards {
+                notices.extend(self.gap_notice(&page));
             }
+            self.buffer_page(page, backwards);
         }
         notices
     }
 
-    fn gap(&self, page: &v1::AuditPage) -> Option<Part> {
+    /// Ends this round after a request that failed. Returns a notice unless the node was already
+    /// unreachable.
+    fn mark_unreachable(&mut self, reason: &str, waited: Duration) -> Option<Part> {
+        let is_new = self.retry_at.is_none();
+        // Back off so that a hung node delays the others at most a quarter of the time.
+        self.retry_at = Some(Instant::now() + Duration::from_secs(1) + 3 * waited);
+        self.is_done = true;
+        is_new.then(|| {
+            Part::Missing(format!("records from {} are missing: {reason}", self.node.hostname))
+        })
+    }
+
+    /// Returns a notice if the log no longer has the records that should come next.
+    fn gap_notice(&self, page: &v1::AuditPage) -> Option<Part> {
         let name = &self.node.hostname;
         let log = self.log;
         let Some(next) = self.next else {
+            // On the first page, dropped records matter only if the query reaches back to them.
+            if page.first <= 1 || page.first_at <= self.filter.since {
+                return None;
+            }
             let since = Timestamp::from_nanos(page.first_at).to_second();
-            let text =
-                format!("'{log}' on {name} only goes back to {since}: older records were dropped");
-            return (page.first > 1 && page.first_at > self.filter.since)
-                .then_some(Part::Notice(text));
+            return Some(Part::Notice(format!(
+                "'{log}' on {name} only goes back to {since}: older records were dropped"
+            )));
         };
 
         let text = if next < page.first {

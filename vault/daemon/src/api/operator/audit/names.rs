@@ -53,12 +53,9 @@ impl NameResolver {
             .filter_map(|table| Some(table.by_name(&folded)?.id));
         let services = state.services().by_name(&folded).map(|service| service.id.object());
         let hosts = state.nodes().filter(|node| node.hostname == name).map(|node| node.id.object());
-        objects.extend(
-            values
-                .chain(services)
-                .chain(hosts)
-                .filter_map(|id| existing_object(&state, id.as_str())),
-        );
+        let ids = values.chain(services).chain(hosts);
+        objects.extend(ids.filter_map(|id| existing_object(&state, id.as_str())));
+
         let permissions = permissions(nodes, &state);
         objects.retain(|object| may_see(&permissions, object));
         objects
@@ -67,24 +64,25 @@ impl NameResolver {
     /// Adds names to a record, and removes those that the reader may not see.
     pub(super) async fn add_names(&mut self, nodes: &AuditFetcher, record: &mut v1::AuditRecord) {
         let state = nodes.state();
+        let permissions = permissions(nodes, &state);
+
+        // An open took place on the node whose log has it. Its hostname is resolved like any name.
         let node = if record.open.is_some() { &record.source } else { &record.node };
         let mut host = v1::AuditObject { id: node.clone(), ..v1::AuditObject::default() };
         let service = record.open.as_mut().and_then(|open| open.service.as_mut());
-        let mut objects: Vec<_> =
-            record.objects.iter_mut().chain(service).chain([&mut host]).collect();
 
-        let permissions = permissions(nodes, &state);
-        for object in &mut objects {
+        for object in record.objects.iter_mut().chain(service).chain([&mut host]) {
             if object.name.is_empty() {
                 let resolved = match existing_object(&state, &object.id) {
-                    Some(existing) => Some(existing),
-                    None => self.find_removed(nodes, &object.id).await,
+                    Some(existing) => existing,
+                    None => self.find_removed(nodes, &object.id).await.unwrap_or_default(),
                 };
-                (object.kind, object.name) =
-                    resolved.map_or_default(|resolved| (resolved.kind, resolved.name));
+                object.kind = resolved.kind;
+                object.name = resolved.name;
             }
             if !may_see(&permissions, object) {
-                (object.kind, object.name) = Default::default();
+                object.kind.clear();
+                object.name.clear();
             }
         }
 
@@ -110,34 +108,38 @@ impl NameResolver {
         reference: &str,
         max: usize,
     ) -> Vec<v1::AuditObject> {
-        let filter =
-            v1::AuditFilter { removed: reference.to_owned(), ..v1::AuditFilter::default() };
-        let mut objects: Vec<v1::AuditObject> = Vec::new();
-
+        let mut objects = Vec::new();
         for node in nodes.list_nodes().into_iter().filter(|node| node.is_manager) {
             if objects.len() >= max || self.silent.contains(&node) {
                 continue;
             }
 
-            // Deletions of Consul's keys are recorded with the reads.
-            let logs =
-                [Log::Changes, Log::Reads].map(|log| [log.name(), log.rescued_name()]).concat();
-            let source = |log| Source::new(node.clone(), log, filter.clone(), None).without_sync();
-            let mut merge = Merge::backwards(logs.into_iter().map(source).collect());
-
+            let mut merge = removals(&node, reference);
             while objects.len() < max
                 && let Some(record) = merge.next(nodes).await
             {
-                let is_match =
-                    |object: &v1::AuditObject| object.id == reference || object.name == reference;
-                let object = record.objects.into_iter().find(is_match);
-                objects.extend(object.filter(|object| !objects.contains(object)));
+                let mut removed = record.objects.into_iter();
+                let found =
+                    removed.find(|object| object.id == reference || object.name == reference);
+                objects.extend(found.filter(|object| !objects.contains(object)));
             }
 
+            // When reading backward, a notice means that the manager did not respond.
             if !merge.notices.is_empty() {
                 self.silent.push(node);
             }
         }
         objects
     }
+}
+
+/// Returns a manager's records of the removal of objects with this name or ID, newest first.
+fn removals(node: &AuditNode, reference: &str) -> Merge {
+    let filter = v1::AuditFilter { removed: reference.to_owned(), ..v1::AuditFilter::default() };
+    // Deletions of Consul's keys are recorded with the reads.
+    let logs =
+        [Log::Changes, Log::Reads].into_iter().flat_map(|log| [log.name(), log.rescued_name()]);
+    let sources =
+        logs.map(|log| Source::new(node.clone(), log, filter.clone(), None).without_sync());
+    Merge::backwards(sources.collect())
 }

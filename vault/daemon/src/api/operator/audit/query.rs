@@ -24,6 +24,7 @@ use tonic::Status;
 use super::merge::{Merge, Source, is_repeat_count};
 use super::names::{NameResolver, permissions};
 use super::nodes::{AuditFetcher, AuditNode, SELF};
+use crate::api::convert::{non_zero, timestamp};
 
 /// The polling interval for new records.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
@@ -45,6 +46,9 @@ pub(super) struct Query {
     filter: v1::AuditFilter,
     limit: usize,
     follow: bool,
+    /// The number of records sent so far.
+    sent: usize,
+    last_cursor: Option<v1::AuditCursor>,
 }
 
 impl Query {
@@ -52,22 +56,21 @@ impl Query {
         request: v1::AuditQuery,
         nodes: AuditFetcher,
     ) -> Result<Self, Status> {
-        let lists = [&request.who, &request.objects, &request.calls, &request.logs];
-        let is_long = |list: &&Vec<String>| {
-            list.len() > VALUES_MAX || list.iter().any(|value| value.len() > VALUE_BYTES_MAX)
-        };
-        if lists.iter().any(is_long) {
-            let text = format!(
-                "a filter accepts at most {VALUES_MAX} values of up to {VALUE_BYTES_MAX} bytes each"
-            );
-            return Err(Status::invalid_argument(text));
+        for values in [&request.who, &request.objects, &request.calls, &request.logs] {
+            if values.len() > VALUES_MAX || values.iter().any(|value| value.len() > VALUE_BYTES_MAX)
+            {
+                return Err(Status::invalid_argument(format!(
+                    "a filter accepts at most {VALUES_MAX} values of up to {VALUE_BYTES_MAX} bytes each"
+                )));
+            }
         }
 
+        // Without a starting point, a query shows the newest records, like `tail`.
         let is_backwards = request.since.is_none() && request.after.is_none();
-        let limit = match saturate::<usize>(request.limit) {
-            0 if is_backwards => PAGE_DEFAULT,
-            0 => usize::MAX,
-            limit => limit,
+        let limit = match non_zero(request.limit) {
+            Some(limit) => saturate(limit),
+            None if is_backwards => PAGE_DEFAULT,
+            None => usize::MAX,
         };
 
         let node = parse_node(&request.node, &nodes)?;
@@ -76,8 +79,18 @@ impl Query {
         let filter = parse_filter(&request, &nodes, &mut names).await?;
 
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
-        let mut query =
-            Self { nodes, names, merge, node, logs, filter, limit, follow: request.follow };
+        let mut query = Self {
+            nodes,
+            names,
+            merge,
+            node,
+            logs,
+            filter,
+            limit,
+            follow: request.follow,
+            sent: 0,
+            last_cursor: None,
+        };
         query.merge.notices = query.blind_spots().into_iter().map(Part::Notice).collect();
 
         let after = request.after.unwrap_or_default().numbers.into_iter().collect();
@@ -162,35 +175,37 @@ impl Query {
             .ok();
     }
 
+    /// Sends the matching records, in rounds if the query follows the logs. Returns `None` if the
+    /// reader has disconnected.
     async fn send_all(&mut self, reader: &Sender) -> Option<()> {
         let mut tail_at = if self.merge.is_backwards { self.seek_to_tail().await } else { 0 };
-        let mut sent = 0;
-        let mut cursor = None;
-
         loop {
-            let next = if sent < self.limit { self.next_record(tail_at).await } else { None };
-            let is_round_over = next.is_none();
-            if let Some(mut record) = next {
-                self.names.add_names(&self.nodes, &mut record).await;
-                self.send(reader, Some(Part::Record(record))).await?;
-                sent += 1;
-            }
-            if is_round_over || sent % CURSOR_EVERY == 0 {
-                self.send_cursor(reader, &mut cursor).await?;
-            }
-
-            if !is_round_over {
-                continue;
-            }
-            if !self.follow || sent >= self.limit {
-                return None;
+            self.send_round(reader, tail_at).await?;
+            if !self.follow || self.sent >= self.limit {
+                return Some(());
             }
 
             sleep(FOLLOW_EVERY).await;
             self.find_sources(&BTreeMap::new());
             self.merge.begin_round();
+            // Everything in a later round is new to the reader, whatever its time.
             tail_at = 0;
         }
+    }
+
+    /// Sends this round's records, with a cursor at intervals and at the end.
+    async fn send_round(&mut self, reader: &Sender, tail_at: i64) -> Option<()> {
+        while self.sent < self.limit
+            && let Some(mut record) = self.next_record(tail_at).await
+        {
+            self.names.add_names(&self.nodes, &mut record).await;
+            self.send(reader, Some(Part::Record(record))).await?;
+            self.sent += 1;
+            if self.sent.is_multiple_of(CURSOR_EVERY) {
+                self.send_cursor(reader).await?;
+            }
+        }
+        self.send_cursor(reader).await
     }
 
     /// Returns the next record in this round, skipping repeat counts that are older than `tail_at`.
@@ -217,15 +232,11 @@ impl Query {
         oldest
     }
 
-    async fn send_cursor(
-        &mut self,
-        reader: &Sender,
-        last: &mut Option<v1::AuditCursor>,
-    ) -> Option<()> {
+    async fn send_cursor(&mut self, reader: &Sender) -> Option<()> {
         // First skip other managers' copies of the last record.
         self.merge.peek(&self.nodes).await;
         let cursor = self.merge.cursor();
-        let is_new = last.replace(cursor.clone()).as_ref() != Some(&cursor);
+        let is_new = self.last_cursor.replace(cursor.clone()).as_ref() != Some(&cursor);
         self.send(reader, is_new.then_some(Part::Cursor(cursor))).await
     }
 
@@ -288,10 +299,9 @@ async fn parse_filter(
     nodes: &AuditFetcher,
     names: &mut NameResolver,
 ) -> Result<v1::AuditFilter, Status> {
-    let nanos = |time: i64| u64::try_from(time).unwrap_or(0);
     let mut filter = v1::AuditFilter {
-        since: request.since.map_or(0, nanos),
-        until: request.until.map(nanos),
+        since: request.since.map_or(0, |since| timestamp(since).nanos()),
+        until: request.until.map(|until| timestamp(until).nanos()),
         who: request.who.clone(),
         refused: request.refused,
         ..v1::AuditFilter::default()
@@ -300,19 +310,22 @@ async fn parse_filter(
     for call in &request.calls {
         filter.calls.extend(parse_call(call)?.into_iter().map(u32::from));
     }
-    for subject in request.who.iter().filter(|_| request.logs.iter().any(|log| log == OPENS)) {
-        let services = names
-            .find(nodes, subject)
-            .await
-            .into_iter()
-            .filter(|object| ["service", "volume"].contains(&object.kind.as_str()));
-        filter.who.extend(services.map(|service| service.id));
+
+    // The secret access log identifies a reader by the ID of its service or volume.
+    if request.logs.iter().any(|log| log == OPENS) {
+        for subject in &request.who {
+            let mut readers = names.find(nodes, subject).await;
+            readers.retain(|object| matches!(object.kind.as_str(), "service" | "volume"));
+            filter.who.extend(readers.into_iter().map(|reader| reader.id));
+        }
     }
 
     for reference in &request.objects {
         let mut ids: Vec<String> =
             names.find(nodes, reference).await.into_iter().map(|object| object.id).collect();
-        ids.extend(ObjectId::parse(reference).ok().map(|id| id.to_string()));
+        if let Ok(id) = ObjectId::parse(reference) {
+            ids.push(id.to_string());
+        }
         if ids.is_empty() {
             let text = format!(
                 "no current or removed secret, config, service or node is named {}: try its full ID",
@@ -326,15 +339,9 @@ async fn parse_filter(
     Ok(filter)
 }
 
-/// Resolves a case-insensitive call filter: one call (`Secrets/Remove`), a service (`Secrets`) or a
-/// method (`Remove`).
+/// Resolves a `--call` filter to the numbers that the audit log stores. Some words stand for a group
+/// of related calls and of actions that the cluster takes by itself.
 fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
-    let is_match = |path: &str| {
-        let name = path.strip_prefix("/coffer.v1.").unwrap_or_default();
-        !name.is_empty()
-            && name.split('/').chain([name, path]).any(|part| part.eq_ignore_ascii_case(text))
-    };
-
     let numbers: Vec<u16> = match text {
         "certificate" => vec![
             ClusterAction::CertificateIssued.number(),
@@ -358,18 +365,25 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
         "deregistration" => vec![ClusterAction::Deregistration.number()],
         _ => CALLS
             .iter()
-            .filter(|(_, _, path, _)| is_match(path))
+            .filter(|(_, _, path, _)| names_call(text, path))
             .map(|(_, number, ..)| *number)
             .collect(),
     };
 
-    let unknown = || {
-        format!(
+    if numbers.is_empty() {
+        return Err(Status::invalid_argument(format!(
             "unknown call {}: expected a name such as Secrets/Remove, Secrets or Remove",
             sanitize_line(text)
-        )
-    };
-    if numbers.is_empty() { Err(Status::invalid_argument(unknown())) } else { Ok(numbers) }
+        )));
+    }
+    Ok(numbers)
+}
+
+/// Returns whether `text` names the call at `path` (`Secrets/Remove`), its service (`Secrets`) or
+/// its method (`Remove`), ignoring case.
+fn names_call(text: &str, path: &str) -> bool {
+    let Some(name) = path.strip_prefix("/coffer.v1.") else { return false };
+    name.split('/').chain([name, path]).any(|part| part.eq_ignore_ascii_case(text))
 }
 
 #[cfg(test)]

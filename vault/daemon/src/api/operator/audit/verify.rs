@@ -5,14 +5,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_audit::secret_access;
 use coffer_core::audit::{Chain, Checkpoint, CheckpointError, Finding, Log, Report};
 use coffer_core::keys::seal::Kind;
 use coffer_core::node::Node;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
+use coffer_manager::Manager;
 use coffer_manager::audit::{checkpoint, published_heads};
+use coffer_manager::client::audit::OPENS;
 use coffer_manager::client::peers;
-use coffer_manager::{AccessError, Manager};
 use coffer_os::error_chain::chain;
 use coffer_proto::v1;
 use coffer_raft::audit_report_from;
@@ -23,6 +25,9 @@ use tonic::{Code, Status};
 use super::nodes::format_remote_error;
 use crate::api::cluster::audit::check;
 use crate::api::convert::nanos;
+use crate::api::errors::invalid;
+use crate::api::operator::audit_scan::scan;
+use crate::node::Daemon;
 
 /// The maximum number of checkpoints in one call.
 const CHECKPOINTS_MAX: usize = 1_000;
@@ -36,10 +41,36 @@ const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state of a manager's three audit hash chains at a point in time.
 type ChainsAtTime = ([Chain; 3], Timestamp);
 
+/// Verifies this node's secret access log.
+pub(super) async fn verify_access_log(
+    daemon: &Daemon,
+    is_root: bool,
+) -> Result<v1::VerifyAuditResponse, Status> {
+    let dir = daemon.access_log_dir()?;
+    let verified =
+        scan(is_root, move |should_continue| secret_access::verify(&dir, should_continue)).await?;
+
+    let mut response = v1::VerifyAuditResponse::default();
+    match verified {
+        Ok((first, last)) => response.logs.push(v1::VerifiedLog {
+            hostname: coffer_os::hostname(),
+            log: OPENS.to_owned(),
+            first,
+            last,
+            is_intact: true,
+            ..v1::VerifiedLog::default()
+        }),
+        Err(error) => response.problems.push(format!("the secret access log is damaged: {error}")),
+    }
+    Ok(response)
+}
+
+/// Verifies every manager's logs against its published heads and the checkpoints in `lines`.
 pub(super) async fn verify_managers(
     manager: &Arc<Manager>,
     lines: &[String],
 ) -> Result<v1::VerifyAuditResponse, Status> {
+    // Catch up if possible, but verify the logs even without a majority.
     timeout(MAJORITY_TIMEOUT, manager.consensus().read()).await.ok();
     let state = manager.consensus().view().state;
     let checkpoints = parse_checkpoints(manager, &state, lines)?;
@@ -62,21 +93,31 @@ pub(super) async fn verify_managers(
         }
     }
 
-    for finding in state.cluster().iter().flat_map(|cluster| &cluster.audit.findings) {
+    add_findings(&mut response, &state, manager.now());
+    response.problems.sort();
+    response.problems.dedup();
+    Ok(response)
+}
+
+/// Returns the losses of audit records that the managers have already reported to the cluster.
+fn findings(state: &State) -> impl Iterator<Item = &Finding> {
+    state.cluster().into_iter().flat_map(|cluster| &cluster.audit.findings)
+}
+
+/// Adds the known losses with their dates. Only the recent ones count as problems.
+fn add_findings(response: &mut v1::VerifyAuditResponse, state: &State, now: Timestamp) {
+    for finding in findings(state) {
         let Finding { hostname, log, loss, at: found_at, .. } = finding;
         let message = format!("the audit log '{}' of {hostname} {loss}", log.name());
         let dated = format!("{message} (found {})", found_at.to_second());
-        if finding.is_recent(manager.now().secs()) {
+        if finding.is_recent(now.secs()) {
+            // This verification may have found the same loss again.
             response.problems.retain(|problem| *problem != message);
             response.problems.push(dated);
         } else {
             response.past.push(dated);
         }
     }
-
-    response.problems.sort();
-    response.problems.dedup();
-    Ok(response)
 }
 
 fn parse_checkpoints(
@@ -93,13 +134,10 @@ fn parse_checkpoints(
     let key = cluster.and_then(|cluster| manager.open_internal(cluster, Kind::AuditKey).ok());
     let parse =
         |line: &String| Checkpoint::parse(line, key.as_ref().ok_or(CheckpointError::Signature)?);
-    lines
-        .iter()
-        .map(parse)
-        .collect::<Result<_, _>>()
-        .map_err(|error| Status::invalid_argument(error.to_string()))
+    lines.iter().map(parse).collect::<Result<_, _>>().map_err(invalid)
 }
 
+/// Verifies one manager's logs. If it does not respond, that is reported as a problem.
 async fn verify_one(
     manager: &Arc<Manager>,
     state: &State,
@@ -107,11 +145,10 @@ async fn verify_one(
     checkpoints: &[Checkpoint],
 ) -> v1::VerifyAuditResponse {
     let expected = expected_chains(state, node, checkpoints);
-    let numbers =
-        expected.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
     let name = &node.hostname;
     let mut response = v1::VerifyAuditResponse::default();
-    let reports = match fetch_reports(manager, node, numbers).await {
+
+    let reports = match fetch_reports(manager, node, &expected).await {
         Ok(reports) => reports,
         Err(status) => {
             let problem =
@@ -123,17 +160,16 @@ async fn verify_one(
     };
 
     let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
-    let reports = reports.as_chunks::<3>().0;
     let now = manager.now();
     for log in Log::ALL {
         let mut problems = Vec::new();
-        for ((chains, time), reports) in expected.iter().zip(reports) {
-            for loss in log.select(reports).losses(log, log.select(chains), *time, keep_secs, now) {
+        for ((chains, time), reports) in expected.iter().zip(&reports) {
+            let report = log.select(reports);
+            for loss in report.losses(log, log.select(chains), *time, keep_secs, now) {
                 problems.push(format!("the audit log '{}' of {name} {loss}", log.name()));
             }
         }
-        let mut findings = state.cluster().into_iter().flat_map(|cluster| &cluster.audit.findings);
-        let has_recent_finding = findings.any(|finding| {
+        let has_recent_finding = findings(state).any(|finding| {
             finding.node == node.id && finding.log == log && finding.is_recent(now.secs())
         });
 
@@ -173,12 +209,16 @@ fn expected_chains(state: &State, node: &Node, checkpoints: &[Checkpoint]) -> Ve
     expected
 }
 
+/// Asks a manager to check its three logs at each of the expected heads.
 async fn fetch_reports(
     manager: &Arc<Manager>,
     node: &Node,
-    numbers: Vec<u64>,
-) -> Result<Vec<Report>, Status> {
+    expected: &[ChainsAtTime],
+) -> Result<Vec<[Report; 3]>, Status> {
+    let chains = expected.iter().flat_map(|(chains, _)| chains);
+    let numbers: Vec<_> = chains.map(|chain| chain.head.number).collect();
     let count = numbers.len();
+
     let response = if node.id == manager.node_id() {
         check(Arc::clone(manager), numbers).await?
     } else {
@@ -188,10 +228,12 @@ async fn fetch_reports(
             .map_err(|_| timed_out())??
             .into_inner()
     };
+
     let reports: Option<Vec<Report>> = response.reports.iter().map(audit_report_from).collect();
-    reports
-        .filter(|reports| reports.len() == count)
-        .ok_or_else(|| Status::internal("its response is invalid"))
+    match reports {
+        Some(reports) if reports.len() == count => Ok(reports.as_chunks().0.to_vec()),
+        _ => Err(Status::internal("its response is invalid")),
+    }
 }
 
 fn timed_out() -> Status {
@@ -207,8 +249,8 @@ pub(super) async fn create_checkpoints(
         calls.push(publish(manager, node));
     }
     let problems = join_all(calls).await.into_iter().flatten().collect();
-    let key =
-        Box::pin(manager.audit_key()).await.map_err(|error: AccessError| Status::from(error))?;
+
+    let key = Box::pin(manager.audit_key()).await?;
     let state = manager.read().await?.state;
     let lines = state.managers().filter_map(|node| checkpoint(&state, node.id, &key)).collect();
     Ok(v1::CheckpointResponse { lines, problems })

@@ -9,15 +9,18 @@ use coffer_manager::Manager;
 use coffer_proto::v1;
 use tonic::Status;
 
+/// The views other than those of a single kind of certificate.
+const ALL: &str = "";
 const ATTENTION: &str = "attention";
 
+/// Returns a page of the requested view, and the number of certificates in each view.
 pub(super) fn page(
     manager: &Manager,
     state: &State,
     permissions: &Permissions,
     request: &v1::TimelineRequest,
 ) -> Result<v1::TimelineResponse, Status> {
-    let views = KINDS.into_iter().chain([ATTENTION, ""]);
+    let views = KINDS.into_iter().chain([ATTENTION, ALL]);
     if !views.clone().any(|view| view == request.show) {
         let text = format!("expected {ATTENTION}, or one of these kinds: {}", KINDS.join(", "));
         return Err(Status::invalid_argument(text));
@@ -25,22 +28,26 @@ pub(super) fn page(
 
     let stored = manager.metrics().stored_certificates.list_with_names(state);
     let mut timeline = Timeline::of(state, permissions, &stored, manager.wall_time().secs());
-    if request.show.is_empty() {
+    if request.show == ALL {
         timeline.fold();
     }
 
-    let total = |view: &str| {
-        saturate::<u64>(select(&timeline, view).map(|entry| entry.count).sum::<usize>())
-    };
-    let offset = saturate::<usize>(request.offset);
-    let mut rest = select(&timeline, &request.show).skip(offset);
+    let counts = views.map(|view| {
+        let total: usize = select(&timeline, view).map(|entry| entry.count).sum();
+        (view.to_owned(), saturate(total))
+    });
     let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
     let forbidden = kinds.filter(|kind| permissions.require_some(Verb::See, *kind).is_err());
 
+    let offset = saturate::<usize>(request.offset);
+    let mut remaining = select(&timeline, &request.show).skip(offset);
+    let entries = remaining.by_ref().take(PAGE_DEFAULT).map(message).collect();
+    let has_more = remaining.next().is_some();
+
     Ok(v1::TimelineResponse {
-        entries: rest.by_ref().take(PAGE_DEFAULT).map(message).collect(),
-        next: rest.next().map_or(0, |_| saturate(offset.saturating_add(PAGE_DEFAULT))),
-        counts: views.map(|view| (view.to_owned(), total(view))).collect(),
+        entries,
+        next: if has_more { saturate(offset.saturating_add(PAGE_DEFAULT)) } else { 0 },
+        counts: counts.collect(),
         is_truncated: timeline.is_truncated,
         forbidden: forbidden.map(|kind| kind.to_string()).collect(),
     })
@@ -48,7 +55,7 @@ pub(super) fn page(
 
 fn select<'a>(timeline: &'a Timeline, view: &'a str) -> impl Iterator<Item = &'a TimelineEntry> {
     timeline.entries.iter().filter(move |entry| match view {
-        "" => true,
+        ALL => true,
         ATTENTION => entry.needs_attention,
         kind => entry.kind == kind,
     })

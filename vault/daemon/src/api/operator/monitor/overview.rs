@@ -12,7 +12,6 @@ use coffer_core::time::Timestamp;
 use coffer_manager::Manager;
 use coffer_manager::reports::PeerReport;
 use coffer_proto::v1::{self, ExpiryKind};
-use futures_util::future::OptionFuture;
 use futures_util::stream;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -34,88 +33,101 @@ const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of entries in each list.
 const ENTRIES_MAX: usize = 6;
 
-/// The latest message, and the log index from before it was prepared.
-type OverviewSnapshot = (v1::ClusterOverview, u64);
+/// The state of one caller's stream of overviews.
+struct Watcher {
+    reader: Reader,
+    /// The overview that was sent last, if any.
+    last: Option<v1::ClusterOverview>,
+    /// The applied log index from before the latest summary was prepared.
+    summarized_index: u64,
+    issued: IssuedCertificates,
+}
 
 pub(super) fn watch(reader: Reader) -> ResponseStream<v1::ClusterOverview> {
-    let initial = (reader, None, IssuedCertificates::default());
-    Box::pin(stream::try_unfold(initial, |(reader, previous, mut issued)| async move {
-        let (overview, index) = Box::pin(next_overview(&reader, previous, &mut issued)).await?;
-        Ok(Some((overview.clone(), (reader, Some((overview, index)), issued))))
+    let watcher =
+        Watcher { reader, last: None, summarized_index: 0, issued: IssuedCertificates::default() };
+    Box::pin(stream::try_unfold(watcher, |mut watcher| async move {
+        let overview = Box::pin(watcher.next_overview()).await?;
+        watcher.last = Some(overview.clone());
+        Ok(Some((overview, watcher)))
     }))
 }
 
-async fn next_overview(
-    reader: &Reader,
-    previous: Option<OverviewSnapshot>,
-    issued: &mut IssuedCertificates,
-) -> Result<OverviewSnapshot, Status> {
-    let manager = &*reader.manager;
-    let start = Instant::now();
-    let applied = || manager.consensus().view().applied_index();
+impl Watcher {
+    /// Returns the first overview at once, and later ones when something may have changed.
+    async fn next_overview(&mut self) -> Result<v1::ClusterOverview, Status> {
+        let manager = &*self.reader.manager;
+        let refresh_at = Instant::now() + REFRESH_INTERVAL;
 
-    while let Some((last, index)) = &previous {
-        sleep(CHECK_INTERVAL).await;
-        let silent = if last.status.is_some() {
-            find_unresponsive_managers(manager).await
-        } else {
-            Vec::new()
-        };
+        while let Some(last) = &self.last {
+            sleep(CHECK_INTERVAL).await;
+            let may_see_managers = last.status.is_some();
+            let silent = if may_see_managers {
+                find_unresponsive_managers(manager).await
+            } else {
+                Vec::new()
+            };
 
-        // Report a lost manager right away, because a new status may have to wait for an election.
-        if silent.len() > last.silent_managers.len() {
-            return Ok((v1::ClusterOverview { silent_managers: silent, ..last.clone() }, *index));
+            // Report a lost manager at once, because a new status may have to wait for an election.
+            if silent.len() > last.silent_managers.len() {
+                return Ok(v1::ClusterOverview { silent_managers: silent, ..last.clone() });
+            }
+            let has_changed = manager.consensus().view().applied_index() != self.summarized_index;
+            if has_changed || !silent.is_empty() || Instant::now() >= refresh_at {
+                break;
+            }
         }
-        if !silent.is_empty() || applied() != *index || start.elapsed() >= REFRESH_INTERVAL {
-            break;
-        }
+
+        self.summarized_index = manager.consensus().view().applied_index();
+        summarize(&self.reader, &mut self.issued).await
     }
-
-    let index = applied();
-    Ok((summarize(reader, issued).await?, index))
 }
 
-/// Also refreshes the cached reports, from which the status is derived.
+/// Returns the IDs of the managers that do not respond. This also refreshes the cached reports, from
+/// which the status is derived.
 async fn find_unresponsive_managers(manager: &Manager) -> Vec<String> {
     let reports = manager.reports().get_with_max_age(manager, CHECK_INTERVAL).await;
     let silent = reports.iter().filter(|(_, report)| **report == PeerReport::Silence);
     silent.map(|(id, _)| id.clone()).collect()
 }
 
+/// Summarizes what the caller may see. Without a majority, that is only the status.
 async fn summarize(
     reader: &Reader,
     issued: &mut IssuedCertificates,
 ) -> Result<v1::ClusterOverview, Status> {
     let manager = &*reader.manager;
-    let refusal = reader.permissions().require_some(Verb::See, Kind::Cluster).or_status().err();
-    let health =
-        async { (find_unresponsive_managers(manager).await, manager_status(reader).await) };
-    let health = OptionFuture::from(refusal.is_none().then_some(health));
-    let (has_majority, health) = tokio::join!(has_majority(manager), health);
-    let (silent, status) = health.unzip();
+    let mut overview = v1::ClusterOverview::default();
+    // Run these together, because each may wait for managers that do not respond.
+    let (has_majority, ()) = tokio::join!(has_majority(manager), add_status(&mut overview, reader));
+    overview.has_majority = has_majority;
 
     let state = manager.consensus().view().state;
     let permissions = reader.permissions_in(&state);
     permissions.require_login().or_status()?;
-    let mut overview = v1::ClusterOverview {
-        status,
-
-        refusal: refusal.map_or_default(|error| error.message().to_owned()),
-        silent_managers: silent.unwrap_or_default(),
-        has_majority,
-        ..v1::ClusterOverview::default()
-    };
-    if has_majority {
-        if permissions.require_some(Verb::See, Kind::Node).is_ok() {
-            add_workers(&mut overview, manager, &state);
-        }
-        add_requests(&mut overview, &state, &permissions, manager.now());
-        overview.expiries = expiries(manager, &state, &permissions);
-        overview.expiries.extend_from_slice(issued.expiries(&state, &permissions, manager.now()));
-        overview.expiries.sort_by_key(|expiry| expiry.at);
-        overview.expiries.truncate(ENTRIES_MAX);
+    if !has_majority {
+        return Ok(overview);
     }
+
+    if permissions.require_some(Verb::See, Kind::Node).is_ok() {
+        add_workers(&mut overview, manager, &state);
+    }
+    add_requests(&mut overview, &state, &permissions, manager.now());
+    overview.expiries = stored_expiries(manager, &state, &permissions);
+    overview.expiries.extend_from_slice(issued.expiries(&state, &permissions, manager.now()));
+    overview.expiries.sort_by_key(|expiry| expiry.at);
+    overview.expiries.truncate(ENTRIES_MAX);
     Ok(overview)
+}
+
+/// Adds the cluster's status, or the reason that the caller may not see it.
+async fn add_status(overview: &mut v1::ClusterOverview, reader: &Reader) {
+    if let Err(refusal) = reader.permissions().require_some(Verb::See, Kind::Cluster).or_status() {
+        refusal.message().clone_into(&mut overview.refusal);
+        return;
+    }
+    overview.silent_managers = find_unresponsive_managers(&reader.manager).await;
+    overview.status = Some(manager_status(reader).await);
 }
 
 fn add_workers(overview: &mut v1::ClusterOverview, manager: &Manager, state: &State) {
@@ -145,36 +157,40 @@ fn add_requests(
     }
 }
 
-fn expiries(
+/// Returns the upcoming expiries of secrets, and of the certificates in secrets and configs.
+fn stored_expiries(
     manager: &Manager,
     state: &State,
     permissions: &Permissions,
 ) -> Vec<v1::UpcomingExpiry> {
-    let entry = |kind: ExpiryKind, name: &str, expires_at, is_certificate| v1::UpcomingExpiry {
-        kind: kind.into(),
-        name: name.to_owned(),
-        at: nanos(expires_at),
-        is_certificate,
-    };
     let now = manager.now();
-    let secrets = state.next_expiries(permissions, now, ENTRIES_MAX).into_iter();
-    let secrets = secrets.map(|secret| {
+    let mut expiries = Vec::new();
+
+    for secret in state.next_expiries(permissions, now, ENTRIES_MAX) {
         let stored = state.secrets().by_name(&Folded::of(&secret.name));
         let certificate_expiry = stored.and_then(|stored| stored.certificate_expiry());
-        let is_certificate = certificate_expiry == Some(secret.expires_at);
-        entry(ExpiryKind::Secret, &secret.name, secret.expires_at, is_certificate)
-    });
+        expiries.push(v1::UpcomingExpiry {
+            kind: ExpiryKind::Secret.into(),
+            at: nanos(secret.expires_at),
+            is_certificate: certificate_expiry == Some(secret.expires_at),
+            name: secret.name.to_string(),
+        });
+    }
 
-    let stored = manager.metrics().stored_certificates.list_undated(state);
-    let certificates = stored.iter().filter_map(|certificate| {
-        let name = &certificate.name;
+    for certificate in manager.metrics().stored_certificates.list_undated(state) {
         let kind = Kind::from(certificate.class);
-        let expiry_kind = ExpiryKind::from_word(kind.as_str())?;
-        let expires_at = from_secs(certificate.validity.not_after_secs);
-        (expires_at > now && permissions.may(Verb::See, kind, name))
-            .then(|| entry(expiry_kind, name, expires_at, true))
-    });
-    secrets.chain(certificates).collect()
+        let Some(expiry_kind) = ExpiryKind::from_word(kind.as_str()) else { continue };
+        let expires_at = Timestamp::from_secs(certificate.validity.not_after_secs);
+        if expires_at > now && permissions.may(Verb::See, kind, &certificate.name) {
+            expiries.push(v1::UpcomingExpiry {
+                kind: expiry_kind.into(),
+                name: certificate.name,
+                at: nanos(expires_at),
+                is_certificate: true,
+            });
+        }
+    }
+    expiries
 }
 
 /// A cache of the next certificates to expire among those that were issued by hand.
@@ -195,15 +211,11 @@ impl IssuedCertificates {
                 entries.filter(|entry| entry.kind == "issued").map(|entry| v1::UpcomingExpiry {
                     kind: ExpiryKind::Cert.into(),
                     name: entry.name,
-                    at: nanos(from_secs(entry.validity.not_after_secs)),
+                    at: nanos(Timestamp::from_secs(entry.validity.not_after_secs)),
                     is_certificate: true,
                 });
             (Instant::now(), issued.take(ENTRIES_MAX).collect())
         });
         expiries
     }
-}
-
-fn from_secs(secs: u64) -> Timestamp {
-    Timestamp::from_nanos(secs.saturating_mul(1_000_000_000))
 }
