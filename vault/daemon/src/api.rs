@@ -42,12 +42,8 @@ use coffer_os::entropy;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
 use tokio::net::UnixListener;
-use tokio::sync::Semaphore;
-use tonic::body::Body;
-use tonic::codegen::http::Request;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
-use tower::ServiceExt;
 
 use crate::node::{CallError, Daemon};
 
@@ -76,10 +72,8 @@ pub(crate) async fn serve(
     let vault = compat::CompatServer::new(&daemon, gate.clone());
     let docker = Arc::new(docker_handler(Arc::clone(&daemon), Arc::clone(&vault)));
 
-    let is_owner =
-        Arc::new(move |peer: &_| authorize::classify_caller(peer, is_rootless).owns_daemon());
     let servers = listener::Servers {
-        is_owner,
+        is_owner: Arc::new(move |peer| authorize::classify_caller(peer, is_rootless).owns_daemon()),
         owner,
         grpc,
         logins,
@@ -87,34 +81,31 @@ pub(crate) async fn serve(
         callers: daemon.callers.handle(),
     };
 
+    // The API port stays open until this guard is dropped.
     let _remote = remote.start(&daemon, servers.clone(), vault).await;
     tokio::spawn(listener::route_connections(socket, servers));
 
-    let server = |incoming, streams_max, stop| {
-        serve_grpc(Arc::clone(&daemon), gate.clone(), incoming, streams_max, stop)
-    };
     let stop = stop.shared();
     let streams_max = listener::STREAMS_PER_CONNECTION_MAX;
+    let owner_server = serve_grpc(gate.clone(), owner_incoming, streams_max, stop.clone().boxed());
+    let caller_server = serve_grpc(gate.clone(), caller_incoming, streams_max, stop.boxed());
+    let login_server =
+        serve_grpc(gate, login_incoming, UNAUTHENTICATED_STREAMS_MAX, pending().boxed());
 
     // Serve other callers on a separate runtime, so that they cannot starve root's calls, which run
     // on Raft's threads.
-    let logins = daemon.callers.spawn(server(
-        login_incoming,
-        UNAUTHENTICATED_STREAMS_MAX,
-        pending().boxed(),
-    ));
-    let others = daemon.callers.spawn(server(caller_incoming, streams_max, stop.clone().boxed()));
+    let login_task = daemon.callers.spawn(login_server);
+    let caller_task = daemon.callers.spawn(caller_server);
 
     // If the task panicked, the panic has already been logged.
-    let others = async { others.await.unwrap_or(Ok(())) };
+    let callers_served = async { caller_task.await.unwrap_or(Ok(())) };
     tokio::select! {
-        served = try_join(server(owner_incoming, streams_max, stop.boxed()), others) => served.map(drop),
-        Ok(Err(error)) = logins => Err(error),
+        served = try_join(owner_server, callers_served) => served.map(drop),
+        Ok(Err(error)) = login_task => Err(error),
     }
 }
 
 async fn serve_grpc(
-    daemon: Arc<Daemon>,
     gate: authorize::GateLayer,
     incoming: listener::Incoming,
     streams_max: u32,
@@ -126,8 +117,7 @@ async fn serve_grpc(
         .http2_max_header_list_size(listener::HEADER_BYTES_MAX)
         .initial_stream_window_size(listener::WINDOW_BYTES)
         .initial_connection_window_size(listener::WINDOW_BYTES)
-        .layer(gate)
-        .serve_with_incoming_shutdown(dispatch::Dispatch(daemon), incoming, stop)
+        .serve_with_incoming_shutdown(gate.calls(), incoming, stop)
         .await
 }
 
@@ -142,33 +132,24 @@ fn docker_handler(
 
     move |mut connection| {
         let peer = connection.connect_info();
-        let caller = authorize::classify_caller(&peer, daemon.is_rootless());
-        let key = (!caller.owns_daemon()).then_some(peer.counted_as);
+        let is_owner = authorize::classify_caller(&peer, daemon.is_rootless()).owns_daemon();
+        let payer = if is_owner { None } else { Some(peer.counted_as) };
 
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
         let Ok(other_end) = connection.prepare_http1() else { return };
 
-        let quota_in = |pool: &quota::Quotas| match key {
-            Some(key) => pool.for_caller(key),
-            None => Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-        };
-        let vault_api = Arc::clone(&vault).handler(peer.clone());
-        let calls = vault.gate.calls().map_request(move |mut request: Request<Body>| {
-            request.extensions_mut().insert(peer.clone());
-            request
-        });
         let completions = daemon.completions.clone();
         let node = Arc::clone(&daemon);
         let backend = Backend {
-            calls: Calls::new(calls),
+            calls: Calls::new(vault.gate.calls_as(peer.clone())),
             node_state: Arc::new(move || node_state(&node)),
-            engine: engine.clone().filter(|_| caller.owns_daemon()),
+            engine: if is_owner { engine.clone() } else { None },
             random: entropy::random,
-            quota: quota_in(&vault.gate.quotas),
-            lists: quota_in(&vault.gate.queues),
+            quota: vault.gate.quotas.for_payer(payer),
+            lists: vault.gate.queues.for_payer(payer),
             protect: Arc::new(move |change| Box::pin(completions.protect(change))),
-            vault: vault_api,
+            vault: Arc::clone(&vault).handler(peer),
         };
 
         let serving = async move {
@@ -177,7 +158,7 @@ fn docker_handler(
                 () = other_end.disconnected() => {}
             }
         };
-        daemon.spawn_for(key, serving);
+        daemon.spawn_for(payer, serving);
     }
 }
 

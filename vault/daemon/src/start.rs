@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use clap::error::ErrorKind;
 use coffer_agent::volumes::{Directories, Volumes, credentials};
 use coffer_agent::{Delivery, DeliveryContext, InheritedTasks, TakeoverError, pulse};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -103,13 +102,7 @@ enum StartError {
 pub fn main() -> ExitCode {
     let args = match Args::try_parse() {
         Ok(args) => args,
-        Err(error) => {
-            let is_help =
-                matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-            // Ignore errors from a closed terminal.
-            error.print().ok();
-            return if is_help { ExitCode::SUCCESS } else { ExitCode::from(EXIT_USAGE) };
-        }
+        Err(error) => return print_usage(&error),
     };
     logging::start(args.log_format, args.log_level);
     #[cfg(feature = "planted")]
@@ -123,6 +116,13 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Prints the help, the version or a usage error, and returns the exit code that goes with it.
+fn print_usage(error: &clap::Error) -> ExitCode {
+    // Ignore errors from a closed terminal.
+    error.print().ok();
+    if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS }
+}
+
 fn run(args: Args) -> Result<(), StartError> {
     let is_root = rustix::process::geteuid().is_root();
     if args.dedicated {
@@ -133,6 +133,14 @@ fn run(args: Args) -> Result<(), StartError> {
         return Err(StartError::NotRoot);
     }
 
+    prepare_process(&args);
+    let runtime = build_runtime()
+        .map_err(|source| StartError::Runtime { what: "the async runtime", source })?;
+    runtime.block_on(serve(args, is_root))
+}
+
+/// Raises the process's limits and protects its memory. Failures here only cause warnings.
+fn prepare_process(args: &Args) {
     raise_open_file_limit();
     // Linux 5.10 counts tasks' BPF programs as locked memory, even for root. If the limit cannot be
     // raised, the failure is reported when a task starts.
@@ -148,7 +156,9 @@ fn run(args: Args) -> Result<(), StartError> {
     for shortfall in coffer_memory::harden().shortfalls {
         tracing::warn!(hint = shortfall.hint, error = %shortfall.source, "{}", shortfall.problem);
     }
+}
 
+fn build_runtime() -> io::Result<tokio::runtime::Runtime> {
     // Use half the CPUs, leaving the rest for clients. Most of the work is sequential, so more
     // threads would only add handoffs.
     let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -157,11 +167,7 @@ fn run(args: Args) -> Result<(), StartError> {
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         runtime.worker_threads(cpus.div_ceil(2));
     }
-    let runtime = runtime.enable_all().build();
-    let runtime =
-        runtime.map_err(|source| StartError::Runtime { what: "the async runtime", source })?;
-
-    runtime.block_on(serve(args, is_root))
+    runtime.enable_all().build()
 }
 
 /// Refuses the flags that contradict `--dedicated`.
@@ -185,7 +191,9 @@ fn raise_open_file_limit() {
     }
 }
 
+/// Starts the daemon, serves until it is told to stop, and shuts it down.
 async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
+    // Under a supervisor, the previous daemon's tasks are still running.
     let (supervisor, mut inherited) = if args.held {
         SupervisorClient::take_over().map_err(TakeoverError::from)?
     } else {
@@ -212,6 +220,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
 
     let delivery = match shared {
         Some(shared) => Delivery::from_inherited(shared, context),
+        // A dedicated manager runs no tasks, so it does not need FUSE.
         None if args.dedicated => Delivery::start(false, true, context)?,
         None => start_delivery(args.delivery, context)?,
     };
@@ -225,7 +234,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         .map_err(|source| StartError::Runtime { what: "the disk space monitor", source })?;
     let inheritance = Inheritance { supervisor: supervisor.clone(), tasks };
     let (volumes, serves_docker) = create_volume_service(&args, is_rootless, &opens)?;
-    let config = config(args, space, is_rootless, inheritance, volumes.clone());
+    let config = build_config(args, space, is_rootless, inheritance, volumes.clone());
 
     // From here on, a shutdown signal cannot be missed.
     let stop_signal = shutdown_signal()?;
@@ -246,19 +255,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     tracing::info!(socket = %run_dir.socket().display(), "serving");
 
     let unlock_task = daemon.start_auto_unlock();
-    let (draining, drained) = oneshot::channel();
-    let notifier = ShutdownNotifier { systemd, draining };
-    let serving = api::serve(socket, remote, Arc::clone(&daemon), notifier.wait(stop_signal));
-    let serving = async {
-        let served = serving.await;
-        daemon.completions.finished().await;
-        served
-    };
-    let served = tokio::select! {
-        served = serving => served,
-        // Clients that follow logs or events never disconnect on their own.
-        () = drain(drained, &daemon) => Ok(()),
-    };
+    let served = serve_until_stopped(socket, remote, &daemon, stop_signal, systemd).await;
 
     if let Some(volumes) = &volumes {
         volumes.stop_serving();
@@ -270,8 +267,38 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     daemon.stop_auto_unlock(unlock_task).await;
     daemon.shutdown().await;
     opens.end();
+    // If this fails, the next start replaces the stale socket.
     std::fs::remove_file(run_dir.socket()).ok();
     served.map_err(StartError::Serve)
+}
+
+/// Serves the API until `stop_signal` completes, and then gives open calls time to finish.
+async fn serve_until_stopped(
+    socket: UnixListener,
+    remote: Remote,
+    daemon: &Arc<Daemon>,
+    stop_signal: impl Future<Output = ()> + Send + 'static,
+    systemd: Option<OsString>,
+) -> Result<(), tonic::transport::Error> {
+    let (stopping_tx, stopping_rx) = oneshot::channel();
+    let stop = async move {
+        stop_signal.await;
+        tracing::info!("shutting down");
+        systemd::notify(systemd.as_deref(), STOPPING);
+        // The receiver is gone if the server has already stopped.
+        stopping_tx.send(()).ok();
+    };
+
+    let serving = async {
+        let served = api::serve(socket, remote, Arc::clone(daemon), stop).await;
+        daemon.completions.finished().await;
+        served
+    };
+    tokio::select! {
+        served = serving => served,
+        // Clients that follow logs or events never disconnect on their own.
+        () = drain(stopping_rx, daemon) => Ok(()),
+    }
 }
 
 /// Returns the volume service, and whether to offer it to Docker. A rootless or dedicated daemon has
@@ -296,7 +323,8 @@ fn create_volume_service(
     Ok((Some(volumes), serves_docker))
 }
 
-fn config(
+/// Detects how tasks can be confined, and combines that with the arguments.
+fn build_config(
     args: Args,
     space: Space,
     is_rootless: bool,
@@ -306,14 +334,17 @@ fn config(
     let advertise = args.advertise_addr();
     let audit = args.audit();
     let unlock_command = args.unlock_command(is_rootless).map(Arc::new);
-    let ports = [args.api_addr, args.metrics_addr].into_iter().flatten().map(|addr| addr.port());
-    let ports = ports.filter(|port| *port != 0).collect();
+
+    // Port 0 lets the kernel choose, so it names no port of the daemon's.
+    let addrs = [args.api_addr, args.metrics_addr].into_iter().flatten();
+    let ports = addrs.map(|addr| addr.port()).filter(|port| *port != 0).collect();
     let confiner = Confiner::detect(&args.run_dir, args.tasks_memory, ports);
     if !args.dedicated {
         confiner.log_capabilities();
     }
-    let task_data_bytes = (confiner.memory_bytes() / 4).max(TASK_DATA_BYTES_MIN);
-    let task_data_bytes = args.task_data_memory.unwrap_or(task_data_bytes);
+
+    let default_bytes = (confiner.memory_bytes() / 4).max(TASK_DATA_BYTES_MIN);
+    let task_data_bytes = args.task_data_memory.unwrap_or(default_bytes);
     if let Some(volumes) = &volumes {
         volumes.limit_size(task_data_bytes);
     }
@@ -421,37 +452,19 @@ async fn drain(started: oneshot::Receiver<()>, daemon: &Daemon) {
     }
 }
 
-struct ShutdownNotifier {
-    systemd: Option<OsString>,
-    draining: oneshot::Sender<()>,
-}
-
-impl ShutdownNotifier {
-    async fn wait(self, stop_signal: impl Future<Output = ()>) {
-        stop_signal.await;
-        tracing::info!("shutting down");
-        systemd::notify(self.systemd.as_deref(), STOPPING);
-        // The receiver is gone if the server has already stopped.
-        self.draining.send(()).ok();
-    }
-}
-
 /// Runs the supervisor. Must be called before any thread is started.
 pub fn supervise() -> ExitCode {
+    // The arguments after `cofferd supervisor` are the daemon's.
     let args: Vec<OsString> = std::env::args_os().skip(2).collect();
-    let parsed =
-        Args::try_parse_from(std::iter::once(OsString::from("cofferd")).chain(args.clone()));
-    let parsed = match parsed {
+    let command_line = std::iter::once(OsString::from("cofferd")).chain(args.clone());
+    let parsed = match Args::try_parse_from(command_line) {
         Ok(parsed) => parsed,
-        Err(error) => {
-            // Ignore errors from a closed terminal.
-            error.print().ok();
-            return if error.use_stderr() { ExitCode::from(125) } else { ExitCode::SUCCESS };
-        }
+        Err(error) => return print_usage(&error),
     };
 
     logging::start(parsed.log_format, parsed.log_level);
-    if !parsed.dedicated && (parsed.rootless || !rustix::process::geteuid().is_root()) {
+    let runs_as_root = rustix::process::geteuid().is_root() && !parsed.rootless;
+    if !runs_as_root && !parsed.dedicated {
         tracing::error!(
             "the supervisor requires root. Start cofferd directly instead; its tasks will then stop when it does"
         );

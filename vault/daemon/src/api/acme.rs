@@ -10,10 +10,7 @@ use coffer_proto::v1::acme_response::Resource;
 use coffer_proto::v1::acme_server::Acme;
 use coffer_raft::with_call_deadline;
 use prost::Message as _;
-use tonic::body::Body;
-use tonic::codegen::http;
 use tonic::{Request, Response, Status};
-use tower::ServiceExt as _;
 
 use super::Reply;
 use super::authorize::GateLayer;
@@ -25,16 +22,9 @@ use crate::node::Daemon;
 /// Returns the routes below `/acme/`. Their calls pass the gate like those of any other caller who
 /// has not logged in.
 pub(super) fn routes(gate: &GateLayer) -> Router {
-    let calls = gate.calls();
-    let serve = |Extension(PublicClient { source, origin }), request| {
-        let calls = calls.map_request(move |mut call: http::Request<Body>| {
-            call.extensions_mut().insert(Peer::remote(
-                Proof::Anonymous,
-                source.address.into(),
-                source,
-            ));
-            call
-        });
+    let gate = gate.clone();
+    let serve = move |Extension(PublicClient { source, origin }), request| {
+        let calls = gate.calls_as(Peer::anonymous(source));
         coffer_acme::serve(coffer_acme::GrpcService::new(calls), origin, request)
     };
     Router::new().route("/acme/{*resource}", any(serve))

@@ -9,6 +9,7 @@ use coffer_core::access::{
     AccessRefusal, Call, CallRule, Caller, Kind, Permissions, RefusalKind, RequiredPermission, Verb,
 };
 use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::service::Service;
 use coffer_core::state::State;
 use coffer_core::state::command::Actor;
 use coffer_manager::Manager;
@@ -46,6 +47,19 @@ pub(super) struct Admission {
     pub refused: Option<Status>,
 }
 
+impl Admission {
+    fn from_local_state(manager: &Manager, actor: &Actor, rule: CallRule) -> Self {
+        let permissions = manager.permissions_now(Some(actor));
+        Self { refused: require(&permissions, rule).or_status().err(), permissions, newest: None }
+    }
+}
+
+/// Returns the permissions of a session's key or a token, according to this manager's own state.
+pub(super) fn permissions_of_key(manager: &Manager, key: &KeyDigest) -> Permissions {
+    let now = manager.now();
+    manager.consensus().with_state(|state| state.policy().permissions_of_key(key, now))
+}
+
 /// Checks that a caller other than the daemon's own user has the minimum permission for a call. It
 /// uses the latest state, so a revocation applies to the next call on every manager.
 pub(super) async fn admit(
@@ -66,13 +80,9 @@ pub(super) async fn admit(
         (Err(error), _) => return Err(error.into()),
     };
 
-    let check_permissions = |newest| {
-        let permissions = manager.permissions_now(Some(actor));
-        Admission { refused: require(&permissions, rule).or_status().err(), permissions, newest }
-    };
-
+    // A refusal based on local state is not final, because a new grant may not have arrived yet.
     if is_authorized_when_applied(call) {
-        let admission = check_permissions(None);
+        let admission = Admission::from_local_state(&manager, actor, rule);
         if admission.refused.is_none() {
             return Ok(admission);
         }
@@ -84,6 +94,7 @@ pub(super) async fn admit(
             Box::pin(timeout(FRESH_PERMISSIONS_TIMEOUT, manager.consensus().catch_up())).await;
         caught_up.ok().and_then(Result::ok)
     } else if call == Call::KvGet {
+        // Applications make this call in bursts, so its readers share one confirmation.
         let manager = Arc::clone(&manager);
         Some(read_groups.join(async move || Ok(manager.catch_up().await?)).await?)
     } else {
@@ -93,7 +104,7 @@ pub(super) async fn admit(
         Some(manager.catch_up().await?)
     };
 
-    Ok(check_permissions(newest))
+    Ok(Admission { newest, ..Admission::from_local_state(&manager, actor, rule) })
 }
 
 /// Returns whether a call can be allowed based on local state, because it reads nothing and is
@@ -127,23 +138,21 @@ fn is_node_local(call: Call) -> bool {
     matches!(call, Call::ClusterStatus | Call::AuditQuery | Call::AuditVerify)
 }
 
+/// Checks that a caller has the minimum permission that a call's rule demands.
 fn require(permissions: &Permissions, rule: CallRule) -> Result<(), AccessRefusal> {
     match rule {
         CallRule::Permission(verb, kind) => permissions.require_some(verb, kind),
-        CallRule::Admin(reason) => permissions.require_login().and_then(|()| {
-            permissions.require(&RequiredPermission::on_all(Verb::Write, Kind::Cluster)).map_err(
-                |_| {
-                    let allowed = if permissions.identity().is_some() {
-                        "root and admins over '*'"
-                    } else {
-                        "root"
-                    };
-                    RefusalKind::Denied.with_message(format!(
-                        "only {allowed} may do this: {reason}. Retry as root"
-                    ))
-                },
-            )
-        }),
+        CallRule::Admin(reason) => {
+            permissions.require_login()?;
+            if permissions.require(&RequiredPermission::on_all(Verb::Write, Kind::Cluster)).is_ok()
+            {
+                return Ok(());
+            }
+            let allowed =
+                if permissions.identity().is_some() { "root and admins over '*'" } else { "root" };
+            let text = format!("only {allowed} may do this: {reason}. Retry as root");
+            Err(RefusalKind::Denied.with_message(text))
+        }
         CallRule::Authenticated => permissions.require_login(),
         CallRule::Root(_)
         | CallRule::Socket
@@ -155,6 +164,12 @@ fn require(permissions: &Permissions, rule: CallRule) -> Result<(), AccessRefusa
             Err(RefusalKind::Denied.with_message("this caller may not make this call"))
         }
     }
+}
+
+/// Returns the permission that is needed to see a service's output.
+pub(super) fn permission_to_read(service: &Service) -> RequiredPermission {
+    let required = RequiredPermission::new(Verb::Read, Kind::Service, service.spec.name.as_str());
+    RequiredPermission { id: Some(service.id.object()), ..required }
 }
 
 /// A caller whose current permissions can be looked up at any time.
@@ -220,10 +235,11 @@ impl Reader {
         loop {
             let next = timeout(RECHECK_INTERVAL, source.next()).await;
             let confirmed = self.require_majority().await;
-            match (confirmed.and_then(|()| require(&self.permissions()).or_status()), next) {
-                (Err(status), _) => return Some(Err(status)),
-                (Ok(()), Ok(next)) => return next,
-                (Ok(()), Err(_)) => {}
+            if let Err(status) = confirmed.and_then(|()| require(&self.permissions()).or_status()) {
+                return Some(Err(status));
+            }
+            if let Ok(next) = next {
+                return next;
             }
         }
     }

@@ -2,7 +2,7 @@
 //! client calls checks its key and enforces the windows. Any other manager only passes messages on.
 
 use coffer_agent::attach::{TaskStreams, forward_input};
-use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
+use coffer_core::access::Permissions;
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::limits::{ATTACH_CHUNK_BYTES, ATTACH_QUEUE_MAX};
 use coffer_core::node::Role;
@@ -21,7 +21,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::admission::{Reader, ResponseStream};
+use super::admission::{Reader, ResponseStream, permission_to_read};
 use super::cluster::callers::caller;
 use super::errors::OrStatus as _;
 use super::{Reply, convert};
@@ -30,7 +30,7 @@ use crate::node::Daemon;
 /// The memory of a call's two queues, in KiB.
 pub(super) const QUEUES_KIB: usize = (2 * ATTACH_QUEUE_MAX * ATTACH_CHUNK_BYTES) >> 10;
 
-/// Serves a client's call.
+/// Connects a client to the streams of the task that its first message names.
 pub(super) async fn serve_client(
     daemon: &Daemon,
     mut request: Request<Streaming<AttachInput>>,
@@ -39,30 +39,24 @@ pub(super) async fn serve_client(
     let (manager, view, permissions) = daemon.view_for(&request).await?;
     let reader = Reader::from_request(daemon, &request)?;
 
-    // The permission to read a service is not enough, since anyone who has it could race the
-    // client.
-    let task = view.state.tasks().get(task_id).filter(|task| {
-        let expected = view.state.task_spec(task).and_then(|spec| spec.client_digest);
-        expected.is_some_and(|expected| expected == digest(&SHA256, &key).as_ref())
-    });
-    let task = task.ok_or_else(|| Status::not_found("no task is waiting for this client"))?;
+    let task = find_waiting_task(&view.state, task_id, &key)?;
     let service = permissions.find_service(&view.state, task.service.as_str()).or_status()?;
     let id = service.id.object();
     let name = service.spec.name.to_string();
-    let required = RequiredPermission::new(Verb::Read, Kind::Service, name.as_str());
-    let required = RequiredPermission { id: Some(id), ..required };
+    let required = permission_to_read(service);
     permissions.require(&required).or_status()?;
 
     let holder = manager_with_offer(&manager, &view.state, task)?;
     drop(view);
     let streams = connect(daemon, &manager, holder, task_id).await?;
 
-    // Answer a chunk only when it leaves for the client, so that the queue has room for the window.
-    let answers = streams.input.downgrade();
+    // Acknowledge a chunk only when it leaves for the client, so that the queue has room for the
+    // whole window.
+    let acknowledgments = streams.input.downgrade();
     let (queue, queued) = mpsc::channel(ATTACH_QUEUE_MAX);
     let output = ReceiverStream::new(queued).map(move |message: AttachOutput| {
         if let Some(Output::Stdout(_) | Output::Stderr(_)) = message.kind
-            && let Some(input) = answers.upgrade()
+            && let Some(input) = acknowledgments.upgrade()
         {
             input.try_send(AttachInput { kind: Some(Input::Taken(true)) }).ok();
         }
@@ -74,6 +68,18 @@ pub(super) async fn serve_client(
     let output = reader
         .while_allowed(output, move |permissions: &Permissions| permissions.require(&required));
     Ok(convert::response_for_named_object(output, id, &name))
+}
+
+/// Returns the task that was created for the client with this key. The permission to read its
+/// service is not enough, since anyone who has it could race the client.
+fn find_waiting_task<'a>(state: &'a State, id: TaskId, key: &[u8]) -> Result<&'a Task, Status> {
+    if let Some(task) = state.tasks().get(id)
+        && let Some(expected) = state.task_spec(task).and_then(|spec| spec.client_digest)
+        && expected == digest(&SHA256, key).as_ref()
+    {
+        return Ok(task);
+    }
+    Err(Status::not_found("no task is waiting for this client"))
 }
 
 /// Serves the call of a manager that has checked its client.

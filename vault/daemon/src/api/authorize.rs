@@ -11,7 +11,7 @@ use coffer_audit::{Record, RecordedCall};
 use coffer_core::access::{
     Call, CallRule, Caller, Kind, Permissions, RequiredPermission, Verb, may_call,
 };
-use coffer_core::audit::attribution::{Attribution, Note};
+use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
 use coffer_core::kv;
 use coffer_core::limits::{
@@ -28,6 +28,7 @@ use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
+use tower::util::MapRequest;
 use tower::{Layer, Service};
 
 use super::admission::{Admission, admit};
@@ -56,6 +57,7 @@ fn limits_for(call: Call) -> CallLimits {
     if can_block(call) {
         return blocking::LIMITS;
     }
+
     let min_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
         Call::ServicesAttach => attach::QUEUES_KIB,
@@ -67,6 +69,7 @@ fn limits_for(call: Call) -> CallLimits {
         | Call::PolicyExport => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,
     };
+
     let max_bytes = match call {
         Call::AcmeSubmit => ACME_BYTES_MAX,
         Call::ServicesAttach => ATTACH_FRAME_BYTES_MAX,
@@ -108,6 +111,17 @@ impl GateLayer {
     pub(super) fn calls(&self) -> Gate<Dispatch> {
         self.layer(Dispatch(Arc::clone(&self.daemon)))
     }
+
+    /// Like `calls`, for an adapter that makes calls on behalf of `peer`.
+    pub(super) fn calls_as(
+        &self,
+        peer: Peer,
+    ) -> MapRequest<Gate<Dispatch>, impl Fn(Request<Body>) -> Request<Body> + Clone + use<>> {
+        MapRequest::new(self.calls(), move |mut request: Request<Body>| {
+            request.extensions_mut().insert(peer.clone());
+            request
+        })
+    }
 }
 
 impl<S> Layer<S> for GateLayer {
@@ -146,61 +160,71 @@ where
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         // Move the service that was polled ready into the call, and keep the clone.
         let clone = self.inner.clone();
-        let mut inner = std::mem::replace(&mut self.inner, clone);
+        let inner = std::mem::replace(&mut self.inner, clone);
 
-        let gate = self.gate.clone();
-        let mut audit = CallAudit::from_request(&gate.daemon, &request);
-        let cpu_shares =
-            audit.key.map(|key| [(); 2].map(|()| gate.daemon.cpu_shares.for_caller(key)));
+        let audit = CallAudit::from_request(&self.gate.daemon, &request);
+        let payer = audit.key;
+        let rule = audit.call.map(Call::rule);
+        let future: ResponseFuture = Box::pin(self.gate.clone().serve(inner, audit, request));
+
+        // Everyone but the daemon's own user is charged for the CPU time that their calls take.
+        let Some(payer) = payer else { return future };
+        let cpu_shares = &self.gate.daemon.cpu_shares;
+        let call_share = cpu_shares.for_caller(payer);
 
         // Unlocking and leaving start and stop Raft, so they must run on its runtime.
-        let changes_role = audit
-            .call
-            .is_some_and(|call| matches!(call.rule(), CallRule::Socket | CallRule::Root(_)));
-        let main_runtime = changes_role.then(|| gate.main.clone());
-
-        let future: ResponseFuture = Box::pin(async move {
-            let is_one_change = is_one_change(request.uri().path());
-            let (request, reservation) = match gate.authorize(&mut audit, request).await {
-                Ok(admitted) => admitted,
-                Err(status) => {
-                    let response = status.into_http();
-                    audit.record(&gate.daemon, &response);
-                    return Ok(response);
-                }
-            };
-
-            let must_complete = audit.call.is_some_and(|call| !is_cancellable(call));
-            let protection = must_complete.then(|| gate.daemon.completions.clone());
-            // The deadline, audit record and quota still apply if the client disconnects.
-            let future = async move {
-                let response = with_deadline(inner.call(request), is_one_change).await?;
-                audit.record(&gate.daemon, &response);
-                Ok(match reservation {
-                    Some(reservation) => quota::meter_response(response, reservation).await,
-                    None => response,
-                })
-            };
-            match protection {
-                Some(completions) => completions.protect(future).await,
-                None => future.await,
-            }
-        });
-
-        let Some([call_share, body_share]) = cpu_shares else { return future };
-        if let Some(runtime) = main_runtime {
+        if let Some(CallRule::Socket | CallRule::Root(_)) = rule {
+            let runtime = self.gate.main.clone();
             return Box::pin(async move {
                 let joined = runtime.spawn(call_share.run(future)).await;
                 joined.unwrap_or_else(|_| Ok(Status::internal("the call was canceled").into_http()))
             });
         }
-        Box::pin(
-            async move { Ok(quota::charge_response(call_share.run(future).await?, body_share)) },
-        )
+
+        let body_share = cpu_shares.for_caller(payer);
+        Box::pin(async move {
+            let response = call_share.run(future).await?;
+            Ok(quota::charge_response(response, body_share))
+        })
     }
 }
 
 impl GateLayer {
+    /// Authorizes a call, passes it to `inner`, and audits the result.
+    async fn serve<S>(
+        self,
+        mut inner: S,
+        mut audit: CallAudit,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Infallible>
+    where
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
+        S::Future: Send,
+    {
+        let is_one_change = is_one_change(request.uri().path());
+        let (request, reservation) = match self.authorize(&mut audit, request).await {
+            Ok(admitted) => admitted,
+            Err(status) => {
+                let response = status.into_http();
+                audit.record(&self.daemon, &response);
+                return Ok(response);
+            }
+        };
+
+        let must_complete = audit.call.is_some_and(|call| !is_cancellable(call));
+        let daemon = Arc::clone(&self.daemon);
+        // The deadline, audit record and quota still apply if the client disconnects.
+        let handling = async move {
+            let response = with_deadline(inner.call(request), is_one_change).await?;
+            audit.record(&daemon, &response);
+            Ok(match reservation {
+                Some(reservation) => quota::meter_response(response, reservation).await,
+                None => response,
+            })
+        };
+        if must_complete { self.daemon.completions.protect(handling).await } else { handling.await }
+    }
+
     /// Authorizes a request and prepares it for the handler. Requests and responses count against a
     /// quota, except for the daemon's own user.
     async fn authorize(
@@ -210,42 +234,28 @@ impl GateLayer {
     ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
         let call = audit.call.ok_or_else(errors::no_such_call)?;
         let actor = &audit.admitted.actor;
-
-        // Calls for nodes are only served on the node port.
-        if actor.caller.is_none_or(|caller| !may_call(caller, call)) {
-            return Err(wrong_caller_status(call, actor.caller));
-        }
-
-        // A connection that was opened without a session may only log in, even after the login
-        // succeeds. It still has the quota of an unauthenticated caller and is audited as one.
-        if matches!(audit.key, Some(LimitKey::Address(_))) && call.rule() != CallRule::Login {
-            return Err(Status::unauthenticated(
-                "you are not logged in, or your login has expired: run coffer login",
-            ));
-        }
+        require_caller_kind(call, actor.caller, audit.key)?;
 
         let (mut head, mut body) = request.into_parts();
         let mut freshness = read_consistency::read(call, &head.headers)?;
         let mut reservation = None;
         if let Some(key) = audit.key {
             let (metered, new_reservation) = self.quotas.meter(key, limits_for(call), body)?;
-            (body, reservation) = (metered, Some(new_reservation));
+            body = metered;
+            reservation = Some(new_reservation);
 
             let Admission { permissions, newest, refused } =
                 admit(&self.daemon, &self.read_groups, actor, call, freshness).await?;
             audit.permissions = permissions;
-            let names_secrets = call == Call::SecretsRead || CALLS_BY_PATH.contains(&call);
-            match refused {
-                Some(status) if names_secrets && status.code() == Code::PermissionDenied => {
-                    let secrets = Box::pin(requested_secrets(&self.daemon, call, body)).await;
-                    *audit.admitted.audited.objects.lock() = secrets.unwrap_or_default();
-                    return Err(status);
-                }
-                Some(status) => return Err(status),
-                None => {}
+            if let Some(status) = refused {
+                Box::pin(audit.record_requested_secrets(&self.daemon, &status, body)).await;
+                return Err(status);
             }
 
-            if let (Freshness::Newest, Some(index)) = (freshness, newest) {
+            // The admission has just caught up, so the handler does not have to do that again.
+            if freshness == Freshness::Newest
+                && let Some(index) = newest
+            {
                 freshness = Freshness::AtLeast(index);
             }
         }
@@ -262,6 +272,27 @@ impl GateLayer {
         head.extensions.insert(audit.admitted.clone());
         Ok((Request::from_parts(head, body), reservation))
     }
+}
+
+/// Rejects a call that this kind of caller may not make, whatever its permissions.
+fn require_caller_kind(
+    call: Call,
+    caller: Option<Caller>,
+    key: Option<LimitKey>,
+) -> Result<(), Status> {
+    // Calls for nodes are only served on the node port.
+    if caller.is_none_or(|caller| !may_call(caller, call)) {
+        return Err(wrong_caller_status(call, caller));
+    }
+
+    // A connection that was opened without a session may only log in, even after the login
+    // succeeds. It still has the quota of an unauthenticated caller and is audited as one.
+    if matches!(key, Some(LimitKey::Address(_))) && call.rule() != CallRule::Login {
+        return Err(Status::unauthenticated(
+            "you are not logged in, or your login has expired: run coffer login",
+        ));
+    }
+    Ok(())
 }
 
 /// Explains why this kind of caller may never make a call.
@@ -309,34 +340,45 @@ struct CallAudit {
 
 impl CallAudit {
     fn from_request(daemon: &Daemon, request: &Request<Body>) -> Self {
-        let peer = request.extensions().get::<Peer>();
         let call = Call::from_path(request.uri().path());
-        // Without peer information, the caller is unknown.
-        let caller = peer.map(|peer| classify_caller(peer, daemon.is_rootless()));
-        let (client, key) = match peer.and_then(|peer| peer.proof.as_ref()) {
-            Some(Proof::Certificate(holder)) => (Some(Arc::clone(holder)), None),
-            Some(Proof::Key(key)) => (None, Some(*key)),
-            Some(Proof::Anonymous) | None => (None, None),
-        };
-
-        let actor = Actor {
-            uid: peer.map_or(u32::MAX, |peer| peer.uid),
-            pid: peer.and_then(|peer| u32::try_from(peer.pid?).ok()).unwrap_or(0),
+        // Without a peer, the actor matches no user and has no kind, so every call is refused.
+        let mut actor = Actor {
+            uid: u32::MAX,
             call: call.map_or(0, Call::number),
             node: daemon.manager().ok().map(|manager| manager.node_id()),
-            client,
-            caller,
-            key,
-            address: peer.and_then(|peer| Some(peer.source?.address)),
-            balancer: peer.and_then(|peer| peer.source?.balancer),
-            note: Note::NONE,
-            login_user: peer.and_then(|peer| peer.login_user.clone()),
+            ..Actor::CLUSTER
         };
+        let mut key = None;
 
-        let key =
-            peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
+        if let Some(peer) = request.extensions().get::<Peer>() {
+            let caller = classify_caller(peer, daemon.is_rootless());
+            actor.caller = Some(caller);
+            actor.uid = peer.uid;
+            actor.pid = peer.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
+            actor.login_user.clone_from(&peer.login_user);
+            actor.address = peer.source.map(|source| source.address);
+            actor.balancer = peer.source.and_then(|source| source.balancer);
+            match &peer.proof {
+                Some(Proof::Certificate(holder)) => actor.client = Some(Arc::clone(holder)),
+                Some(Proof::Key(digest)) => actor.key = Some(*digest),
+                Some(Proof::Anonymous) | None => {}
+            }
+            key = (!caller.owns_daemon()).then_some(peer.counted_as);
+        }
+
         let admitted = Admitted { actor, audited: Arc::default(), key };
         Self { call, admitted, key, permissions: Permissions::default() }
+    }
+
+    /// If a call for secrets was denied, records which ones it asked for.
+    async fn record_requested_secrets(&self, daemon: &Daemon, refusal: &Status, body: Body) {
+        if let Some(call) = self.call
+            && (call == Call::SecretsRead || CALLS_BY_PATH.contains(&call))
+            && refusal.code() == Code::PermissionDenied
+        {
+            let secrets = requested_secrets(daemon, call, body).await;
+            *self.admitted.audited.objects.lock() = secrets.unwrap_or_default();
+        }
     }
 
     /// Counts the call in the metrics, and audits it unless it was already audited through the Raft
@@ -349,8 +391,9 @@ impl CallAudit {
         let is_public = matches!(
             self.call,
             Some(Call::AcmeNonce | Call::AcmeRenewal | Call::PublicHealth | Call::PublicDownload)
-        ) && code != Code::PermissionDenied;
-        if is_public || self.admitted.audited.is_logged.load(Ordering::Relaxed) {
+        );
+        let is_logged = self.admitted.audited.is_logged.load(Ordering::Relaxed);
+        if is_logged || (is_public && code != Code::PermissionDenied) {
             return;
         }
 
@@ -368,28 +411,39 @@ impl CallAudit {
         daemon.record_call(RecordedCall { record: Record { touched, outcome, ..record }, key });
     }
 
+    /// Returns who made the call, and which binding allowed it.
     fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {
         let detail = audit_detail(response);
-        let Some(key) = self.key else { return Attribution::of(&self.permissions, None, detail) };
-        if let LimitKey::Address(_) = key {
-            return Attribution::of(&Permissions::default(), None, detail);
+        match self.key {
+            // The daemon's own user needs no binding.
+            None => return Attribution::of(&self.permissions, None, detail),
+            // A connection without a session stays anonymous, even if this call has logged in.
+            Some(LimitKey::Address(_)) => {
+                return Attribution::of(&Permissions::default(), None, detail);
+            }
+            Some(_) => {}
         }
 
         // Identify the caller even if the call was rejected before permissions were loaded.
-        let manager = daemon.manager().ok().filter(|_| self.permissions.names().next().is_none());
-        let current_permissions =
-            manager.map(|manager| manager.permissions_now(Some(&self.admitted.actor)));
-        let permissions = current_permissions.as_ref().unwrap_or(&self.permissions);
+        let permissions = if self.permissions.names().next().is_none()
+            && let Ok(manager) = daemon.manager()
+        {
+            &manager.permissions_now(Some(&self.admitted.actor))
+        } else {
+            &self.permissions
+        };
 
         // Only a successful call was allowed by a binding.
-        let allowed_call = self.call.filter(|_| code_of(response) == Code::Ok);
-        let permission = allowed_call.and_then(|call| call.rule().permission());
-        let touched = response.extensions().get::<TouchedObjects>();
-        let name = touched.and_then(|touched| touched.name.as_deref());
-        let binding = permission.and_then(|(verb, kind)| match name {
-            Some(name) => permissions.binding_for(&RequiredPermission::new(verb, kind, name)),
-            None => permissions.binding_for_some(verb, kind),
-        });
+        let mut binding = None;
+        if code_of(response) == Code::Ok
+            && let Some((verb, kind)) = self.call.and_then(|call| call.rule().permission())
+        {
+            let touched = response.extensions().get::<TouchedObjects>();
+            binding = match touched.and_then(|touched| touched.name.as_deref()) {
+                Some(name) => permissions.binding_for(&RequiredPermission::new(verb, kind, name)),
+                None => permissions.binding_for_some(verb, kind),
+            };
+        }
         Attribution::of(permissions, binding, detail)
     }
 }

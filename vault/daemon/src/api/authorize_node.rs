@@ -58,27 +58,31 @@ impl NodeGateLayer {
         let call = Call::from_path(request.uri().path()).ok_or_else(errors::no_such_call)?;
         let identity =
             request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
-        let manager = self.daemon.manager().ok();
-        let authorizer = manager.as_ref().filter(|_| !self.is_for_strangers);
-        let caller = authorizer.map_or(Caller::Stranger, |manager| {
-            let now_secs = manager.wall_time().secs();
-            manager
-                .consensus()
-                .with_state(|state| classify_peer(identity, manager, state, now_secs).0)
-        });
+
+        // Only a manager can recognize nodes. Anywhere else, every caller is a stranger.
+        let manager = match self.daemon.manager().ok() {
+            Some(manager) if !self.is_for_strangers => manager,
+            _ if may_call(Caller::Stranger, call) => return Ok((request, None)),
+            manager => return Err(refusal(identity, manager.as_deref())),
+        };
+        let now_secs = manager.wall_time().secs();
+        let (caller, _) = manager
+            .consensus()
+            .with_state(|state| classify_peer(identity, &manager, state, now_secs));
 
         // A starting manager rejects calls from other managers, except probes, until it has had
         // time to learn whether any of them were removed.
-        let is_starting = authorizer.is_some_and(|manager| !manager.dialer().is_raft_started());
+        let is_starting = !manager.dialer().is_raft_started();
         if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
             return Err(Status::unavailable("this manager is starting"));
         }
         if !may_call(caller, call) {
-            return Err(refusal(identity, manager.as_deref()));
+            return Err(refusal(identity, Some(&manager)));
         }
 
-        let quota = authorizer.and_then(|_| quota_for(caller, call, identity.node()));
-        let Some((key, limits)) = quota else { return Ok((request, None)) };
+        let Some((key, limits)) = quota_for(caller, call, identity.node()) else {
+            return Ok((request, None));
+        };
         let (head, body) = request.into_parts();
         let (body, reservation) = self.quotas.meter(key, limits, body)?;
         Ok((Request::from_parts(head, body), Some(reservation)))
@@ -163,27 +167,32 @@ fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Limit
     }
 }
 
+/// Explains why a peer may not make a call.
 fn refusal(identity: &ProvenIdentity, manager: Option<&Manager>) -> Status {
-    let id = identity.node().and_then(|claim| NodeId::parse(&claim.node).ok());
-    let is_removed = id.zip(manager).is_some_and(|(id, manager)| {
-        manager
-            .consensus()
-            .with_state(|state| state.was_removed(id) && !state.last_restore().is_dormant(id))
-    });
-    Status::permission_denied(match identity {
-        ProvenIdentity::Node(claim) if is_removed => {
-            let text = format!(
-                "node {} may not make this call: it was removed from the cluster",
-                claim.node
-            );
-            return ErrorReason::NodeRemoved.attach(Status::permission_denied(text));
+    match identity {
+        ProvenIdentity::Node(claim) => {
+            let text = format!("node {} may not make this call", claim.node);
+            if manager.is_some_and(|manager| is_removed(manager, claim)) {
+                let text = format!("{text}: it was removed from the cluster");
+                return ErrorReason::NodeRemoved.attach(Status::permission_denied(text));
+            }
+            Status::permission_denied(text)
         }
-        ProvenIdentity::Node(claim) => format!("node {} may not make this call", claim.node),
-        ProvenIdentity::Peer(_) => "this peer key may not make this call".to_owned(),
+        ProvenIdentity::Peer(_) => {
+            Status::permission_denied("this peer key may not make this call")
+        }
         ProvenIdentity::Nothing | ProvenIdentity::Key(_) => {
-            "this call requires a certificate from this cluster".to_owned()
+            Status::permission_denied("this call requires a certificate from this cluster")
         }
-    })
+    }
+}
+
+/// Returns whether a node was removed for good. One that is dormant after a restore can return.
+fn is_removed(manager: &Manager, claim: &Claim) -> bool {
+    let Ok(id) = NodeId::parse(&claim.node) else { return false };
+    manager
+        .consensus()
+        .with_state(|state| state.was_removed(id) && !state.last_restore().is_dormant(id))
 }
 
 /// Classifies the peer of a connection, and returns the node that it claims to be.

@@ -86,9 +86,13 @@ impl Daemon {
             reader.manager.read_as(freshness).await?;
             let deadline = Instant::now() + wait_time(wait_ms);
 
-            // Subscribe before looking at the state, so that no change is missed.
-            let context = context.filter(|_| index > 0);
-            let mut waiter = context.map(|context| Waiters::add(context, &reader, topic));
+            // Subscribe before looking at the state, so that no change is missed. A query without
+            // an index never waits.
+            let mut waiter = match context {
+                Some(context) if index > 0 => Some(Waiters::add(context, &reader, topic)),
+                _ => None,
+            };
+
             loop {
                 let view = reader.manager.consensus().view();
                 let permissions = reader.permissions_in(&view.state);

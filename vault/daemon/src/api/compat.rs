@@ -25,8 +25,8 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::{Code, Status};
-use tower::ServiceExt as _;
 
+use super::admission::permissions_of_key;
 use super::authorize::GateLayer;
 use super::listener::{Peer, Proof, REMOTE_UID};
 use super::public;
@@ -78,6 +78,7 @@ impl CompatServer {
     /// the connection, even if it is invalid or has fewer permissions.
     pub(super) async fn identify(&self, head: &mut Parts, peer: &Peer) -> Result<Peer, Status> {
         let token = coffer_compat_vault::take_token(&mut head.headers);
+        // For a token's address restrictions, the socket counts as localhost.
         let source = peer.source.unwrap_or_else(|| IpAddr::V4(Ipv4Addr::LOCALHOST).into());
         let address = source.address;
 
@@ -93,26 +94,23 @@ impl CompatServer {
             return Err(self.refuse(&Permissions::default(), source, "missing or malformed token"));
         };
 
-        let look_up = || {
-            let now = manager.now();
-            manager.consensus().with_state(|state| state.policy().permissions_of_key(&key, now))
-        };
         // The local state is enough to accept a token, because the gate checks every call again.
-        let mut permissions = look_up();
+        let mut permissions = permissions_of_key(&manager, &key);
         if permissions.require_login_from(address).is_err() {
             // Another manager may have just issued or renewed the token.
             Box::pin(manager.catch_up()).await?;
-            permissions = look_up();
+            permissions = permissions_of_key(&manager, &key);
         }
 
-        match (permissions.identity(), permissions.require_login_from(address)) {
-            (Some(identity), Ok(())) => {
-                coffer_compat_vault::attach_token(&mut head.extensions, token);
-                Ok(with_token(peer, key, LimitKey::Identity(identity.id), source))
-            }
-            (Some(_), Err(refusal)) => Err(self.refuse(&permissions, source, &refusal.text)),
-            (None, _) => Err(self.refuse(&permissions, source, "unknown or revoked token")),
+        let Some(identity) = permissions.identity() else {
+            return Err(self.refuse(&permissions, source, "unknown or revoked token"));
+        };
+        if let Err(refusal) = permissions.require_login_from(address) {
+            return Err(self.refuse(&permissions, source, &refusal.text));
         }
+
+        coffer_compat_vault::attach_token(&mut head.extensions, token);
+        Ok(with_token(peer, key, LimitKey::Identity(identity.id), source))
     }
 
     /// Audits a request without a valid token. Only the audit record includes the reason.
@@ -146,11 +144,7 @@ impl CompatServer {
         let (Some(Proof::Key(key)), Some(source)) = (&sender.proof, sender.source) else {
             return Err(Status::unauthenticated("permission denied"));
         };
-        let manager = self.daemon.manager()?;
-        let now = manager.now();
-        let permissions =
-            manager.consensus().with_state(|state| state.policy().permissions_of_key(key, now));
-        drop(manager);
+        let permissions = permissions_of_key(&*self.daemon.manager()?, key);
         if !permissions.may(Verb::See, Kind::Node, "") {
             let reason = "reading the metrics needs a role that may see nodes, such as viewer";
             self.audit_refusal(&permissions, source, Code::PermissionDenied, reason);
@@ -189,11 +183,7 @@ impl CompatServer {
             .await
             .map_err(timeout_error)??;
         let key = response_quota(&sender);
-        let calls = self.gate.calls().map_request(move |mut call: Request<tonic::body::Body>| {
-            call.extensions_mut().insert(sender.clone());
-            call
-        });
-        let channel = coffer_compat_vault::Channel::new(calls);
+        let channel = coffer_compat_vault::Channel::new(self.gate.calls_as(sender));
         let request = Request::from_parts(head, body);
         self.meter(key, (self.adapter.respond)(channel, request).await).await
     }
@@ -216,9 +206,12 @@ impl CompatServer {
                 "http: request body too large: the limit is {limit} bytes"
             ))
         };
-        let declared_len = body.size_hint().exact().map_or(Ok(limit), usize::try_from).ok();
-        let length = declared_len.filter(|length| *length <= limit).ok_or_else(too_large)?;
 
+        // Reserve the most that a body of unknown length can take.
+        let length = body.size_hint().exact().map_or(limit, saturate);
+        if length > limit {
+            return Err(too_large());
+        }
         let permit =
             self.gate.queues.for_caller(sender.counted_as).acquire_many_owned(kib(length)).await;
 

@@ -19,6 +19,7 @@ use coffer_pki::identity::Claim;
 use coffer_tls::peer::ProvenIdentity;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::authorize_node::classify_peer;
@@ -91,16 +92,13 @@ impl OpenConnections {
         CloseSignal::from_receiver(close_rx)
     }
 
-    /// Closes revoked connections. Returns the delay until the next check, and the nodes that have
-    /// started using their newest key.
-    fn check(
-        &self,
-        manager: &Manager,
-        state: &State,
-        now_secs: u64,
-    ) -> (Duration, BTreeSet<(NodeId, KeyPin)>) {
+    /// Closes revoked connections. Returns the nodes that have started using their newest key.
+    fn close_revoked(&self, manager: &Manager, state: &State) -> BTreeSet<(NodeId, KeyPin)> {
+        let now_secs = manager.wall_time().secs();
         let mut first_uses = BTreeSet::new();
         let mut connections = self.connections.lock();
+
+        // Take all connections out, and put back those that stay open.
         for mut connection in std::mem::take(&mut *connections) {
             if connection.close_tx.is_closed() {
                 continue;
@@ -131,41 +129,33 @@ impl OpenConnections {
             }
             connections.push(connection);
         }
+        first_uses
+    }
 
-        let has_revoked = connections.iter().any(|connection| connection.revoked_at.is_some());
-        (if has_revoked { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }, first_uses)
+    fn check_interval(&self) -> Duration {
+        let has_revoked =
+            self.connections.lock().iter().any(|connection| connection.revoked_at.is_some());
+        if has_revoked { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }
     }
 
     /// Checks the connections whenever nodes change, until consensus stops.
     pub(super) async fn monitor(&self, manager: Arc<Manager>, slots: &NodePortSlots) {
         let mut views = manager.consensus().views();
-        let mut revocation = tokio::spawn(async {});
-        let mut in_use_since = BTreeMap::new();
+        let mut new_keys = NewKeys::default();
 
         loop {
             let view = views.borrow_and_update().clone();
             let throttle = Throttle::begin();
             slots.update_addresses(&view.state);
-            let (pause, mut first_uses) =
-                self.check(&manager, &view.state, manager.wall_time().secs());
+            let mut first_uses = self.close_revoked(&manager, &view.state);
             // Add this manager's own node key. Other managers never see it in use, because managers
             // authenticate to each other with their peer keys.
-            first_uses.extend(
-                current_claim(&manager).ok().and_then(|claim| first_use(&view.state, &claim)),
-            );
+            if let Ok(claim) = current_claim(&manager) {
+                first_uses.extend(first_use(&view.state, &claim));
+            }
             let cooldown = throttle.end();
 
-            in_use_since.retain(|key, _| first_uses.contains(key));
-            for key in first_uses {
-                in_use_since.entry(key).or_insert_with(Instant::now);
-            }
-            let propagated =
-                in_use_since.iter().filter(|(_, since)| since.elapsed() > KEY_PROPAGATION_DELAY);
-            let keys: Vec<_> = propagated.map(|(key, _)| *key).collect();
-            if !keys.is_empty() && revocation.is_finished() {
-                revocation = tokio::spawn(revoke_previous_keys(Arc::clone(&manager), keys));
-            }
-
+            new_keys.update(&manager, first_uses);
             if self.suspects.are_due() {
                 self.report_forgeries(&manager).await;
             }
@@ -176,7 +166,7 @@ impl OpenConnections {
             let changed = views.wait_for(|view| view.state.workload_index() != seen_index);
             tokio::select! {
                 changed = changed => if changed.is_err() { return },
-                () = sleep(pause) => {}
+                () = sleep(self.check_interval()) => {}
             }
         }
     }
@@ -191,6 +181,30 @@ impl OpenConnections {
                 "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer cluster ca --rotate --compromised"
             );
             manager.metrics().forged.count(node);
+        }
+    }
+}
+
+/// The nodes' newest keys that are in use, while their previous keys are still valid.
+#[derive(Default)]
+struct NewKeys {
+    in_use_since: BTreeMap<(NodeId, KeyPin), Instant>,
+    revocation: Option<JoinHandle<()>>,
+}
+
+impl NewKeys {
+    /// Records which keys are in use, and revokes the predecessors of those that have propagated.
+    fn update(&mut self, manager: &Arc<Manager>, in_use: BTreeSet<(NodeId, KeyPin)>) {
+        self.in_use_since.retain(|key, _| in_use.contains(key));
+        for key in in_use {
+            self.in_use_since.entry(key).or_insert_with(Instant::now);
+        }
+
+        let propagated =
+            self.in_use_since.iter().filter(|(_, since)| since.elapsed() > KEY_PROPAGATION_DELAY);
+        let keys: Vec<_> = propagated.map(|(key, _)| *key).collect();
+        if !keys.is_empty() && self.revocation.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.revocation = Some(tokio::spawn(revoke_previous_keys(Arc::clone(manager), keys)));
         }
     }
 }

@@ -10,7 +10,7 @@ use coffer_core::labels::Labels;
 use coffer_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_MAX};
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_core::node::{Availability, Node, NodeStatus, Role};
+use coffer_core::node::{Node, NodeStatus, Role};
 use coffer_core::number::saturate;
 use coffer_core::secret::{Class, Secret, VersionLabel};
 use coffer_core::service::task::HeldVersion;
@@ -29,6 +29,7 @@ use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
 
+use super::enums::ToWire as _;
 use super::operator::schedules;
 use super::request_error::RequestError;
 
@@ -221,37 +222,14 @@ pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), R
     Ok((SecretName::parse(&spec.name)?, Labels::parse(spec.labels)?))
 }
 
+/// Describes a secret or config, without its versions or its value.
 pub(super) fn value(
     state: &State,
     permissions: &Permissions,
     class: Class,
     object: &Secret,
 ) -> v1::Secret {
-    let counts = state.held_counts(object.id).map(|HeldCount { version, service, tasks }| {
-        let existing = state.services().get(service.object());
-        let is_volume = existing.is_some_and(|service| service.spec.is_volume());
-        v1::Holder {
-            version,
-            service: state.holder_name(service),
-            tasks: if is_volume { 0 } else { tasks },
-            is_volume,
-            ..v1::Holder::default()
-        }
-    });
-
-    let reported = state.reported_holders(object.id).flat_map(|(_, usage, holder)| {
-        let mut in_use = HeldVersion::in_use(holder.given(object.id), &holder.opened);
-        in_use.dedup_by_key(|held| held.version);
-        in_use.into_iter().map(|held| v1::Holder {
-            version: held.version,
-            containers: (holder.kind == HolderKind::Container).into(),
-            units: (holder.kind == HolderKind::Unit).into(),
-            service: usage.volume.clone(),
-            ..v1::Holder::default()
-        })
-    });
-
-    let holders = counts.chain(reported);
+    let holders = task_holders(state, object.id).chain(reported_holders(state, object.id));
     v1::Secret {
         id: object.id.to_string(),
         version_index: object.meta.version_index,
@@ -269,6 +247,36 @@ pub(super) fn value(
         rotation: object.rotation().map(|rotation| schedules::describe(permissions, rotation)),
         ..v1::Secret::default()
     }
+}
+
+/// Counts the tasks that hold each version, by service. A volume's copies are not counted as tasks.
+fn task_holders(state: &State, object: ObjectId) -> impl Iterator<Item = v1::Holder> {
+    state.held_counts(object).map(|HeldCount { version, service, tasks }| {
+        let existing = state.services().get(service.object());
+        let is_volume = existing.is_some_and(|service| service.spec.is_volume());
+        v1::Holder {
+            version,
+            service: state.holder_name(service),
+            tasks: if is_volume { 0 } else { tasks },
+            is_volume,
+            ..v1::Holder::default()
+        }
+    })
+}
+
+/// Returns an entry for each version that a container or unit uses through a volume.
+fn reported_holders(state: &State, object: ObjectId) -> impl Iterator<Item = v1::Holder> {
+    state.reported_holders(object).flat_map(move |(_, usage, holder)| {
+        let mut in_use = HeldVersion::in_use(holder.given(object), &holder.opened);
+        in_use.dedup_by_key(|held| held.version);
+        in_use.into_iter().map(|held| v1::Holder {
+            version: held.version,
+            containers: (holder.kind == HolderKind::Container).into(),
+            units: (holder.kind == HolderKind::Unit).into(),
+            service: usage.volume.clone(),
+            ..v1::Holder::default()
+        })
+    })
 }
 
 /// Merges holders into one entry per version and service. Services that the caller may not see
@@ -297,6 +305,7 @@ pub(super) fn merge_holders(
     totals.into_values()
 }
 
+/// Like `value`, but also lists the versions with their labels.
 pub(super) fn value_with_versions(
     state: &State,
     permissions: &Permissions,
@@ -307,8 +316,7 @@ pub(super) fn value_with_versions(
     // Only show sizes to callers who may read the value, because even the length of a password
     // leaks information.
     let can_read = permissions.may(Verb::Read, class, object.name.as_str());
-    let canary_version =
-        object.pending().filter(|_| object.canary > 0).map(|version| version.number);
+    let pending = object.pending().map(|version| version.number);
     let statuses = state.version_statuses(object);
     // Every object has a standby version, so show the label only where it is in use.
     let has_standby = object.rotation().is_some() || state.is_standby_granted(object.id);
@@ -320,7 +328,7 @@ pub(super) fn value_with_versions(
         if has_standby && object.standby() == number {
             labels.push(VersionLabel::standby().to_string());
         }
-        if canary_version == Some(number) {
+        if object.canary > 0 && pending == Some(number) {
             labels.push(format!("canary={}", object.canary));
         }
         let status = statuses.iter().find(|status| status.number == number);
@@ -359,6 +367,7 @@ pub(super) fn data(
     Ok(plaintext.expose().to_vec())
 }
 
+/// Describes a task. Its command, ports and error are hidden unless the caller may read its service.
 pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1::Task {
     let service_name = state.holder_name(task.service);
     let can_read = permissions.may(Verb::Read, Kind::Service, &service_name);
@@ -422,16 +431,6 @@ fn truncated_command(spec: &TaskSpec, can_read: bool) -> String {
 /// status reflects its actual state in Raft.
 pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
     let member = node.raft_id.and_then(|raft_id| raft_status.member_by_raft_id(raft_id));
-    let role = match node.desired_role() {
-        Role::Worker => v1::NodeRole::Worker,
-        Role::Manager => v1::NodeRole::Manager,
-    };
-    let availability = match node.availability {
-        Availability::Active => v1::Availability::Active,
-        Availability::Pause => v1::Availability::Pause,
-        Availability::Drain => v1::Availability::Drain,
-    };
-
     let is_voter = member.is_some_and(|member| member.is_voter && !member.is_gaining_vote);
     let (state, reachability) = match node.status {
         NodeStatus::Unknown => (v1::NodeState::Unknown, v1::Reachability::Unknown),
@@ -451,8 +450,8 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         created_at: nanos(node.meta.created_at),
         updated_at: nanos(node.meta.updated_at),
         hostname: node.hostname.clone(),
-        role: role.into(),
-        availability: availability.into(),
+        role: node.desired_role().to_wire(),
+        availability: node.availability.to_wire(),
         state: state.into(),
         manager,
         role_obstacle: String::new(),

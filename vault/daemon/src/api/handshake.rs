@@ -105,30 +105,29 @@ impl Handshaker {
         from: SocketAddr,
         permit: HandshakePermit,
     ) -> Option<Connection> {
-        let outcome = self.try_handshake(wire, from.ip(), permit).await;
-        if outcome.as_ref().is_err_and(|error| !is_disconnect(error))
+        let error = match self.try_handshake(wire, from.ip(), permit).await {
+            Ok(connection) => return connection,
+            Err(error) => error,
+        };
+
+        if !is_disconnect(&error)
             && let Some(daemon) = self.daemon.upgrade()
         {
             daemon.metrics().failed_handshakes.increment("node");
         }
-        match outcome {
-            Ok(connection) => connection,
-            // Anyone can trigger these errors, so they must not be able to flood the log.
-            Err(error)
-                if is_disconnect(&error)
-                    || is_not_tls(&error)
-                    || !self.rejections.is_due(from.ip()) =>
-            {
-                tracing::debug!(%from, %error, "a connection closed before completing its handshake");
-                None
-            }
-            Err(error) => {
-                tracing::info!(%from, %error, "rejected a connection from a node");
-                None
-            }
+
+        // Anyone can trigger these errors, so they must not be able to flood the log.
+        let is_rejection = !is_disconnect(&error) && !is_not_tls(&error);
+        if is_rejection && self.rejections.is_due(from.ip()) {
+            tracing::info!(%from, %error, "rejected a connection from a node");
+        } else {
+            tracing::debug!(%from, %error, "a connection closed before completing its handshake");
         }
+        None
     }
 
+    /// Reads the greeting, and then either completes the handshake or forwards the connection. Each
+    /// step fails if the connection loses its slot.
     async fn try_handshake(
         &self,
         wire: Wire,
@@ -139,11 +138,12 @@ impl Handshaker {
         let deadline = Instant::now() + TIMEOUT;
         wire.set_nodelay()?;
 
-        let connection =
-            slot.run_while_held(timeout_at(deadline, NewConnection::read(wire))).await???;
+        let reading = timeout_at(deadline, NewConnection::read(wire));
+        let connection = slot.run_while_held(reading).await???;
         let origin = self.slots.origin(peer, connection.route);
         let is_direct = connection.route == Route::Direct;
         if !is_direct {
+            // Count a forwarded connection against its node, and not the forwarding manager.
             slot = self.slot(origin, &stall).ok_or(io::ErrorKind::ConnectionAborted)?;
         }
 
@@ -164,6 +164,7 @@ impl Handshaker {
                 self.admit(*stream, origin.address, is_direct).map(Some)
             }
             Destination::Leader(proxied) => {
+                // The leader does the handshake, so make room for another one here.
                 drop((slot, task));
                 Box::pin(self.forward(proxied, origin.address)).await;
                 Ok(None)
@@ -196,22 +197,28 @@ impl Handshaker {
     ) -> io::Result<Connection> {
         let identity = peer_identity(&stream)?;
         let manager = self.daemon.upgrade().and_then(|daemon| daemon.manager().ok());
-        let (rank, close_signal, limit_key) = match (&identity, manager) {
-            (ProvenIdentity::Node(_) | ProvenIdentity::Peer(_), Some(manager)) => {
-                let state = manager.consensus().view().state;
-                if let ProvenIdentity::Node(claim) = &identity {
-                    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                    let certificate = certificate.map_or_default(|leaf| leaf.to_vec());
-                    self.open_connections.suspects.observe(&certificate, claim, &state);
-                    manager.metrics().worker_handshakes.increment();
-                }
-                let (caller, node) =
-                    classify_peer(&identity, &manager, &state, manager.wall_time().secs());
-                let (rank, limit_key) = limit_class(caller, node, from);
-                (rank, self.open_connections.add(identity.clone(), caller, rank), limit_key)
+        let is_authenticated =
+            matches!(identity, ProvenIdentity::Node(_) | ProvenIdentity::Peer(_));
+
+        // A peer is a stranger unless this node is a manager and recognizes it.
+        let mut rank = Rank::Stranger;
+        let mut limit_key = LimitKey::from(from);
+        let mut close_signal = CloseSignal::never();
+        if is_authenticated && let Some(manager) = manager {
+            let state = manager.consensus().view().state;
+            if let ProvenIdentity::Node(claim) = &identity {
+                let (_, session) = stream.get_ref();
+                let leaf = session.peer_certificates().and_then(<[_]>::first);
+                let certificate = leaf.map_or_default(|leaf| leaf.to_vec());
+                self.open_connections.suspects.observe(&certificate, claim, &state);
+                manager.metrics().worker_handshakes.increment();
             }
-            _ => (Rank::Stranger, CloseSignal::never(), from.into()),
-        };
+
+            let (caller, node) =
+                classify_peer(&identity, &manager, &state, manager.wall_time().secs());
+            (rank, limit_key) = limit_class(caller, node, from);
+            close_signal = self.open_connections.add(identity.clone(), caller, rank);
+        }
 
         let slot = self.slots.connection_slot(from, (rank, limit_key));
         let peer = NodePeer { proven: identity, address: is_direct.then_some(from), origin: from };

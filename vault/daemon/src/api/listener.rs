@@ -82,6 +82,11 @@ impl Peer {
         let source = Some(source);
         Self { uid: REMOTE_UID, pid: None, counted_as, proof, source, login_user: None }
     }
+
+    /// Creates a peer without a credential, whose usage is charged to its address.
+    pub(super) fn anonymous(source: Source) -> Self {
+        Self::remote(Proof::Anonymous, source.address.into(), source)
+    }
 }
 
 /// The credential that a remote peer authenticated with.
@@ -93,6 +98,13 @@ pub(super) enum Proof {
     Key(KeyDigest),
     /// No credential. An ACME client signs each request instead.
     Anonymous,
+}
+
+/// The protocol that a client speaks.
+pub(super) enum Protocol {
+    Grpc,
+    /// Docker's or Vault's API.
+    Http1,
 }
 
 /// The servers that connections are routed to once their protocol is known.
@@ -178,12 +190,14 @@ async fn accept(
                 let slot = Some(slots.acquire(peer.counted_as));
                 return Connection { stream, peer, closed: None, peeked, slot, _open: permit };
             }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-            }
+            Err(error) => pause_after_failed_accept(error).await,
         }
     }
+}
+
+pub(super) async fn pause_after_failed_accept(error: io::Error) {
+    tracing::warn!(%error, "cannot accept a connection");
+    tokio::time::sleep(ACCEPT_RETRY).await;
 }
 
 /// Identifies the peer of a new connection, and moves the socket to the runtime that serves it.
@@ -213,11 +227,11 @@ fn identify(
 async fn route(mut connection: Connection, servers: Servers) {
     match connection.read_greeting().await {
         // Sending fails only while the server is shutting down.
-        Some(true) if (servers.is_owner)(&connection.peer) => {
+        Some(Protocol::Grpc) if (servers.is_owner)(&connection.peer) => {
             drop(servers.owner.send(Ok(connection)).await);
         }
-        Some(true) => drop(servers.grpc.send(Ok(connection)).await),
-        Some(false) => (servers.docker)(connection),
+        Some(Protocol::Grpc) => drop(servers.grpc.send(Ok(connection)).await),
+        Some(Protocol::Http1) => (servers.docker)(connection),
         None => {}
     }
 }
@@ -249,9 +263,9 @@ impl Connection {
         }
     }
 
-    /// Reads the greeting and returns whether the peer uses HTTP/2. Returns `None` on a timeout or
-    /// if the slot is lost.
-    pub(super) async fn read_greeting(&mut self) -> Option<bool> {
+    /// Reads the greeting and returns the peer's protocol. Returns `None` on a timeout or if the
+    /// slot is lost.
+    pub(super) async fn read_greeting(&mut self) -> Option<Protocol> {
         let Self { stream, peer, peeked, slot, .. } = self;
         let is_remote = peer.proof.is_some();
         let limit = if is_remote { REMOTE_GREETING_TIMEOUT } else { LOCAL_GREETING_TIMEOUT };
@@ -264,7 +278,7 @@ impl Connection {
     }
 }
 
-async fn read_greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<bool> {
+async fn read_greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<Protocol> {
     let mut peeked = [0; GREETING_BYTES];
     let mut length = 0;
     while length < GREETING_BYTES {
@@ -275,11 +289,11 @@ async fn read_greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::
         length += count;
         if !peeked[..length].iter().zip(PREFACE).all(|(peeked, preface)| peeked == preface) {
             buffered.extend(&peeked[..length]);
-            return read_request_head(stream, buffered).await.map(|()| false);
+            return read_request_head(stream, buffered).await.map(|()| Protocol::Http1);
         }
     }
     buffered.extend(peeked);
-    Ok(true)
+    Ok(Protocol::Grpc)
 }
 
 /// Reads until the end of the first request's headers.

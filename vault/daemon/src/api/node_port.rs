@@ -31,7 +31,10 @@ use tonic::transport::Server;
 use super::authorize_node::NodeGateLayer;
 use super::connection_revocation::OpenConnections;
 use super::handshake::{Handshaker, RejectionLog};
-use super::listener::{CALLS_PER_CONNECTION_MAX, HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
+use super::listener::{
+    CALLS_PER_CONNECTION_MAX, HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX,
+    pause_after_failed_accept,
+};
 use super::node_connection::Connection;
 use super::node_port_slots::NodePortSlots;
 use super::unauthenticated;
@@ -47,9 +50,6 @@ const CERT_REQUEST_BYTES_MAX: usize = STRANGER_MESSAGE_BYTES_MAX;
 /// The maximum size of a page of secret access records from a worker. Each record is under 1,000
 /// bytes.
 const AUDIT_PAGE_BYTES_MAX: usize = 256 << 10;
-/// The delay after a failed accept, which allows time for resources such as descriptors to be
-/// freed.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Serves the node port until `stop` completes.
 pub fn serve_nodes(
@@ -69,41 +69,6 @@ async fn serve(
     daemon: Arc<Daemon>,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), tonic::transport::Error> {
-    macro_rules! service {
-        ($server:ident, $inner:expr) => {
-            service!($server, $inner, PEER_MESSAGE_BYTES_MAX)
-        };
-        ($server:ident, $inner:expr, $max_bytes:expr) => {
-            $server::from_arc($inner)
-                .max_decoding_message_size($max_bytes)
-                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        };
-    }
-
-    macro_rules! served {
-        ($connections:expr, $stop:expr) => {
-            Server::builder()
-                .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
-                .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-                .http2_max_header_list_size(HEADER_BYTES_MAX)
-                .initial_stream_window_size(1 << 20)
-                .initial_connection_window_size(8 << 20)
-                .http2_keepalive_interval(Some(Duration::from_secs(5)))
-                .http2_keepalive_timeout(Some(Duration::from_secs(5)))
-                .layer(NodeGateLayer::for_nodes(Arc::clone(&daemon)))
-                .add_service(service!(RaftServer, Arc::new(rpc_handler.clone())))
-                .add_service(service!(ManagersServer, Arc::clone(&daemon)))
-                .add_service(service!(PeersServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
-                .add_service(service!(CaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
-                .add_service(service!(DispatcherServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
-                .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
-                .add_service(service!(AuditRelayServer, Arc::clone(&daemon), AUDIT_PAGE_BYTES_MAX))
-                .add_service(service!(TaskRelayServer, Arc::clone(&daemon), ATTACH_FRAME_BYTES_MAX))
-                .add_service(service!(NodeCaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
-                .serve_with_incoming_shutdown(ReceiverStream::new($connections), $stop)
-        };
-    }
-
     let (main_tx, main_rx) = mpsc::channel(1);
     let (overflow_tx, overflow_rx) = mpsc::channel(1);
     let (strangers_tx, strangers_rx) = mpsc::channel(1);
@@ -123,23 +88,22 @@ async fn serve(
 
     // All servers stop together, including when this task is dropped.
     let (stop_tx, stopped) = watch::channel(());
-    let stop_signal = || {
-        let mut stopped = stopped.clone();
-        async move { drop(stopped.changed().await) }
-    };
-
-    let strangers = unauthenticated::serve(Arc::clone(&daemon), strangers_rx, stop_signal());
-    let strangers = daemon.node_runtime.spawn(strangers);
-    let overflow_server = daemon.node_runtime.spawn(served!(overflow_rx, stop_signal()));
-    let serving = served!(main_rx, async move {
+    let strangers =
+        unauthenticated::serve(Arc::clone(&daemon), strangers_rx, closed(stopped.clone()));
+    let stranger_server = daemon.node_runtime.spawn(strangers);
+    let overflow =
+        serve_members(Arc::clone(&daemon), rpc_handler.clone(), overflow_rx, closed(stopped));
+    let overflow_server = daemon.node_runtime.spawn(overflow);
+    let main_server = serve_members(Arc::clone(&daemon), rpc_handler, main_rx, async move {
         stop.await;
         drop(stop_tx);
     });
+
     let serving = async {
-        let main_result = serving.await;
+        let main_result = main_server.await;
         // These tasks either stopped on request or were canceled with their runtime.
         let overflow_result = overflow_server.await.unwrap_or(Ok(()));
-        strangers.await.unwrap_or(Ok(())).and(overflow_result).and(main_result)
+        stranger_server.await.unwrap_or(Ok(())).and(overflow_result).and(main_result)
     };
 
     // Use a single task, so that dropping it frees the port immediately for a rejoin.
@@ -148,6 +112,49 @@ async fn serve(
         () = accept(port.listener, handshaker, connections) => Ok(()),
         () = monitor_connections(&monitored, manager) => Ok(()),
     }
+}
+
+/// Completes when the sender is dropped.
+async fn closed(mut channel: watch::Receiver<()>) {
+    channel.changed().await.ok();
+}
+
+/// Serves the connections of the cluster's nodes until `stop` completes.
+async fn serve_members(
+    daemon: Arc<Daemon>,
+    rpc_handler: RpcHandler,
+    connections: mpsc::Receiver<io::Result<Connection>>,
+    stop: impl Future<Output = ()>,
+) -> Result<(), tonic::transport::Error> {
+    // The generated servers have no common trait for their size limits.
+    macro_rules! service {
+        ($server:ident, $inner:expr, $max_bytes:expr) => {
+            $server::from_arc($inner)
+                .max_decoding_message_size($max_bytes)
+                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        };
+    }
+
+    Server::builder()
+        .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .initial_stream_window_size(1 << 20)
+        .initial_connection_window_size(8 << 20)
+        .http2_keepalive_interval(Some(Duration::from_secs(5)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .layer(NodeGateLayer::for_nodes(Arc::clone(&daemon)))
+        .add_service(service!(RaftServer, Arc::new(rpc_handler), PEER_MESSAGE_BYTES_MAX))
+        .add_service(service!(ManagersServer, Arc::clone(&daemon), PEER_MESSAGE_BYTES_MAX))
+        .add_service(service!(PeersServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
+        .add_service(service!(CaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
+        .add_service(service!(DispatcherServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
+        .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
+        .add_service(service!(AuditRelayServer, Arc::clone(&daemon), AUDIT_PAGE_BYTES_MAX))
+        .add_service(service!(TaskRelayServer, Arc::clone(&daemon), ATTACH_FRAME_BYTES_MAX))
+        .add_service(service!(NodeCaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
+        .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop)
+        .await
 }
 
 /// The queues to the servers. Unauthenticated peers, and nodes when there are many, are served on a
@@ -191,26 +198,27 @@ async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connec
     let tasks = Arc::new(Semaphore::new(HANDSHAKE_TASKS_MAX));
     loop {
         let Ok(task) = Arc::clone(&tasks).acquire_owned().await else { return };
-        match listener.accept().await {
-            Ok((stream, from)) => {
-                let Some(daemon) = handshaker.daemon.upgrade() else { return };
-                let origin = handshaker.slots.origin(from.ip(), Route::Direct);
-                let Some(permit) = handshaker.permit(origin, task) else { continue };
-
-                let is_busy = handshaker.slots.is_busy();
-                let handshaker = Arc::clone(&handshaker);
-                let handshake = async move { handshaker.handshake(stream, from, permit).await };
-                let routing = connections.clone().handshake_and_enqueue(handshake, is_busy);
-                drop(if is_busy {
-                    daemon.node_runtime.spawn(routing)
-                } else {
-                    tokio::spawn(routing)
-                });
-            }
+        let (stream, from) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_RETRY).await;
+                pause_after_failed_accept(error).await;
+                continue;
             }
+        };
+
+        let Some(daemon) = handshaker.daemon.upgrade() else { return };
+        let origin = handshaker.slots.origin(from.ip(), Route::Direct);
+        let Some(permit) = handshaker.permit(origin, task) else { continue };
+
+        let is_busy = handshaker.slots.is_busy();
+        let handshaker = Arc::clone(&handshaker);
+        let handshake = async move { handshaker.handshake(stream, from, permit).await };
+        let routing = connections.clone().handshake_and_enqueue(handshake, is_busy);
+        // Keep a crowd of handshakes off the threads that run Raft.
+        if is_busy {
+            daemon.node_runtime.spawn(routing);
+        } else {
+            tokio::spawn(routing);
         }
     }
 }

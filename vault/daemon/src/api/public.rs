@@ -12,11 +12,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST};
+use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use coffer_core::cluster::balancer::Source;
-use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
+use coffer_core::node::connection_slots::ConnectionLimits;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -28,11 +29,10 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use super::compat::{self, CompatServer};
-use super::connection_slots::ConnectionSlots;
-use super::listener::{Peer, Proof};
+use super::listener::Peer;
 use super::remote::Entrance;
 use crate::node::Daemon;
-pub(super) use payer::Payer;
+pub(super) use payer::{Payer, SenderSlots};
 
 /// The limit on connections without a client certificate, counted by source address. It is separate
 /// so that a fleet of ACME clients and people who are logging in do not evict each other.
@@ -79,8 +79,7 @@ pub(super) struct PublicServer {
     over_tls: Router,
     plain: Router,
     vault: Arc<CompatServer>,
-    anonymous: Arc<ConnectionSlots>,
-    with_token: Arc<ConnectionSlots>,
+    slots: SenderSlots,
 }
 
 impl PublicServer {
@@ -102,8 +101,7 @@ impl PublicServer {
             over_tls: over_tls.fallback(needs_login),
             plain: plain.fallback(needs_tls),
             vault,
-            anonymous: ConnectionSlots::new(ANONYMOUS),
-            with_token: ConnectionSlots::new(WITH_TOKEN),
+            slots: SenderSlots::new(ANONYMOUS, WITH_TOKEN),
         }
     }
 
@@ -124,23 +122,20 @@ impl PublicServer {
             Ok::<_, Infallible>(response)
         });
 
-        let serving = http1::Builder::new()
+        let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .half_close(true)
             .header_read_timeout(READ_TIMEOUT)
             .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
 
-        let serving = payer.run(serving, |key| {
-            let has_token = matches!(key, LimitKey::Identity(_));
-            let slots = if has_token { &self.with_token } else { &self.anonymous };
-            (slots.acquire(key), self.daemon.cpu_shares.for_caller(key))
-        });
+        let serving = payer.run(connection, &self.slots, &self.daemon.cpu_shares);
         if let Ok(Some(Err(error))) = timeout(LIFETIME, serving).await {
             tracing::debug!(%source, %error, "a connection without a certificate failed");
         }
     }
 
+    /// Determines who sent a request, charges it to them, and responds.
     async fn respond(
         &self,
         request: Request<Incoming>,
@@ -149,18 +144,19 @@ impl PublicServer {
         payer: &Payer,
     ) -> Response {
         let (mut head, body) = request.into_parts();
-        let source = match transport {
+        let forwarded = match transport {
             Transport::TlsWithCertificate => Ok(connection),
             Transport::Tls | Transport::Plain => self.entrance.source_of(connection, &head.headers),
         };
-        let source = match source {
+        let source = match forwarded {
             Ok(source) => source,
             Err(error) => return error_response(StatusCode::BAD_REQUEST, &error.to_string()),
         };
 
+        // These paths accept tokens. A request with a valid one is charged to its identity.
         let is_metrics = head.uri.path() == "/metrics";
         if is_metrics || head.uri.path().starts_with(compat::PREFIX) {
-            let peer = Peer::remote(Proof::Anonymous, source.address.into(), source);
+            let peer = Peer::anonymous(source);
             let sender = match transport {
                 Transport::Plain => Err(Status::invalid_argument(NEEDS_TLS)),
                 _ => self.vault.identify(&mut head, &peer).await,
@@ -178,9 +174,18 @@ impl PublicServer {
             let text = "the path starts with two slashes: remove the one at the end of VAULT_ADDR";
             return coffer_compat_vault::error(&Status::invalid_argument(text));
         }
+        self.route(head, Body::new(body), transport, source).await
+    }
 
-        let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
-        else {
+    /// Reads the body of a request that needs no token, and passes the request to its handler.
+    async fn route(
+        &self,
+        mut head: Parts,
+        body: Body,
+        transport: Transport,
+        source: Source,
+    ) -> Response {
+        let Ok(body) = timeout(READ_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await else {
             let message = "the request body did not arrive in time";
             return error_response(StatusCode::REQUEST_TIMEOUT, message);
         };

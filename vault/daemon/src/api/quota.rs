@@ -99,6 +99,14 @@ impl Quotas {
         self.0.get_or_create(key, || Semaphore::new(CALLER_QUOTA_KIB))
     }
 
+    /// Like `for_caller`, but without a payer, as for root, the quota is unlimited.
+    pub(super) fn for_payer(&self, payer: Option<LimitKey>) -> Arc<Semaphore> {
+        match payer {
+            Some(key) => self.for_caller(key),
+            None => Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+        }
+    }
+
     /// Reserves memory for a call and its incoming messages.
     pub(super) fn meter(
         &self,
@@ -160,7 +168,9 @@ impl MeteredRequest {
             let (head, rest) = data.split_at(data.len().min(HEAD_BYTES - self.head.len()));
             self.head.extend_from_slice(head);
             data = rest;
-            if let [_, length @ ..] = self.head.as_slice()
+
+            // Once the header is complete, the length of its message is known.
+            if let [_compression, length @ ..] = self.head.as_slice()
                 && let Ok(length) = <[u8; 4]>::try_from(length)
             {
                 self.missing = saturate::<usize>(u32::from_be_bytes(length));
@@ -201,6 +211,7 @@ impl hyper::body::Body for MeteredRequest {
             return Poll::Ready(Some(Ok(Frame::data(surplus))));
         }
 
+        // A caller must not hold its reservation forever by sending only part of a message.
         let poll = Pin::new(&mut self.body).poll_frame(context);
         if poll.is_pending() && self.is_awaited {
             let deadline = self.started_at.unwrap_or_else(Instant::now) + MESSAGE_RECEIVE_TIMEOUT;
@@ -218,7 +229,10 @@ impl hyper::body::Body for MeteredRequest {
         {
             let missing = self.missing;
             self.track_messages(data)?;
-            self.surplus = (1..data.len()).contains(&missing).then(|| data.split_off(missing));
+            let ends_in_frame = 0 < missing && missing < data.len();
+            if ends_in_frame {
+                self.surplus = Some(data.split_off(missing));
+            }
         }
         Poll::Ready(frame)
     }

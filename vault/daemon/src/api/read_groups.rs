@@ -77,28 +77,30 @@ impl ReadGroups {
         }
     }
 
+    fn reader_count(&self) -> usize {
+        self.0.lock().readers.len()
+    }
+
     /// Waits while more readers are likely to arrive. This costs no throughput as long as the
     /// runtime has other work.
     async fn gather(&self) {
         let start = Instant::now();
-        let count = || self.0.lock().readers.len();
-
         while start.elapsed() < GATHER_TIME_MAX {
-            let previous_count = count();
+            let previous_count = self.reader_count();
             let yielded_at = Instant::now();
             // The first yield only polls the sockets. Their tasks run during the second.
             yield_now().await;
             yield_now().await;
             let is_busy =
                 yielded_at.elapsed() > BUSY_YIELD && self.0.lock().has_concurrent_readers();
-            if is_busy || count() > previous_count {
+            if is_busy || self.reader_count() > previous_count {
                 continue;
             }
 
             if self.0.lock().expects_more() {
                 sleep(STRAGGLER_WAIT).await;
             }
-            if count() == previous_count {
+            if self.reader_count() == previous_count {
                 return;
             }
         }

@@ -23,6 +23,7 @@ use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use coffer_tls::ApiTls;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use rustls::ProtocolVersion;
 use rustls::server::ResolvesServerCert;
@@ -37,7 +38,9 @@ use tokio_rustls::server::TlsStream;
 use super::compat::{self, CompatServer};
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::dns::DnsPort;
-use super::listener::{Connection, Proof, RemotePeer, Servers};
+use super::listener::{
+    Connection, Proof, Protocol, RemotePeer, Servers, pause_after_failed_accept,
+};
 use super::public::{self, PublicServer, Transport};
 use crate::node::Daemon;
 use caller::RemoteCaller;
@@ -71,9 +74,6 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 const DRAIN: Duration = Duration::from_secs(10);
 /// The TCP keepalive idle time, which detects clients that vanish, for example by losing power.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-/// The delay after a failed accept, which allows time for resources such as descriptors to be
-/// freed.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// An error from setting up the remote API.
 #[derive(Debug, thiserror::Error)]
@@ -118,6 +118,21 @@ struct RemoteServer {
 
 /// A new connection, its source, and its permit to stay open.
 type AcceptedConnection = (TcpStream, SocketAddr, OwnedSemaphorePermit);
+
+/// The port on which a connection arrived.
+#[derive(Clone, Copy)]
+enum Endpoint {
+    Api,
+    Consul { needs_tls: bool },
+}
+
+/// The result of waiting for a connection on one of the sockets.
+struct Incoming {
+    endpoint: Endpoint,
+    accepted: io::Result<AcceptedConnection>,
+    /// Closes together with the socket.
+    socket_open: watch::Receiver<()>,
+}
 
 /// A connection after its handshake.
 enum EstablishedConnection {
@@ -193,31 +208,25 @@ impl Remote {
 
         loop {
             // Choose the protocol now, because `refresh` may replace the socket.
-            let needs_tls = !self.port.is_consul_plain();
-            let (accepted, is_consul) = tokio::select! {
-                Some(incoming) = accept_on(self.port.socket(), &permits) => (Some(incoming), false),
-                Some(incoming) = accept_on(self.port.consul_socket(), &server.consul.open) => {
-                    (Some(incoming), true)
+            let consul = Endpoint::Consul { needs_tls: !self.port.is_consul_plain() };
+            let incoming = tokio::select! {
+                Some(incoming) = accept_on(self.port.socket(), Endpoint::Api, &permits) => {
+                    Some(incoming)
                 }
-                _ = ticker.tick() => (None, false),
+                Some(incoming) = accept_on(self.port.consul_socket(), consul, &server.consul.open) => {
+                    Some(incoming)
+                }
+                _ = ticker.tick() => None,
             };
             self.refresh(&server).await;
 
+            let Some(Incoming { endpoint, accepted, socket_open }) = incoming else { continue };
             match accepted {
-                Some((Ok(accepted), socket_open)) if is_consul => {
-                    let serving = Arc::clone(&server).serve_consul(accepted, needs_tls);
-                    tokio::spawn(serve_until_drained(serving.boxed(), socket_open));
+                Ok(accepted) => {
+                    let serving = Arc::clone(&server).serve(endpoint, accepted);
+                    tokio::spawn(serve_until_drained(serving, socket_open));
                 }
-                Some((Ok((stream, from, permit)), socket_open)) => {
-                    let slot = server.handshake_slots.acquire(from.ip());
-                    let serving = Arc::clone(&server).serve_connection(stream, from, slot, permit);
-                    tokio::spawn(serve_until_drained(serving.boxed(), socket_open));
-                }
-                Some((Err(error), _)) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
-                }
-                None => {}
+                Err(error) => pause_after_failed_accept(error).await,
             }
         }
     }
@@ -244,10 +253,12 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
 /// Accepts a connection if there is a socket, and subscribes to the socket's closing.
 async fn accept_on(
     socket: Option<&Socket>,
+    endpoint: Endpoint,
     permits: &Arc<Semaphore>,
-) -> Option<(io::Result<AcceptedConnection>, watch::Receiver<()>)> {
+) -> Option<Incoming> {
     let socket = socket?;
-    Some((accept(&socket.listener, permits).await, socket.open.subscribe()))
+    let accepted = accept(&socket.listener, permits).await;
+    Some(Incoming { endpoint, accepted, socket_open: socket.open.subscribe() })
 }
 
 async fn accept(
@@ -279,6 +290,25 @@ impl RemoteServer {
         }
     }
 
+    /// Returns the future that serves a new connection.
+    fn serve(
+        self: Arc<Self>,
+        endpoint: Endpoint,
+        accepted: AcceptedConnection,
+    ) -> BoxFuture<'static, ()> {
+        let (stream, from, permit) = accepted;
+        match endpoint {
+            Endpoint::Api => {
+                let slot = self.handshake_slots.acquire(from.ip());
+                self.serve_connection(stream, from, slot, permit).boxed()
+            }
+            Endpoint::Consul { needs_tls } => Box::pin(async move {
+                let _permit = permit;
+                self.consul.serve(stream, needs_tls, from.ip().to_canonical()).await;
+            }),
+        }
+    }
+
     /// Serves one connection until it closes or is no longer allowed, then releases `_permit`.
     async fn serve_connection(
         self: Arc<Self>,
@@ -307,7 +337,8 @@ impl RemoteServer {
                 return Box::pin(self.serve_caller(*stream, caller, source, slot)).await;
             }
             EstablishedConnection::Anonymous(stream) => {
-                let transport = match stream.get_ref().1.peer_certificates() {
+                let (_, session) = stream.get_ref();
+                let transport = match session.peer_certificates() {
                     Some(_) => Transport::TlsWithCertificate,
                     None => Transport::Tls,
                 };
@@ -317,17 +348,13 @@ impl RemoteServer {
                 self.public.serve(stream, Transport::Plain, source).boxed()
             }
         };
-        drop(slot);
 
+        // The public server has slots of its own.
+        drop(slot);
         tokio::select! {
             () = serving => {}
             () = self.entrance.wait_until_delisted(source) => {}
         }
-    }
-
-    async fn serve_consul(self: Arc<Self>, accepted: AcceptedConnection, needs_tls: bool) {
-        let (stream, from, _permit) = accepted;
-        self.consul.serve(stream, needs_tls, from.ip().to_canonical()).await;
     }
 
     async fn serve_caller(
@@ -355,6 +382,7 @@ impl RemoteServer {
         }
     }
 
+    /// Completes the TLS handshake if the client starts one, and identifies the client.
     async fn handshake(
         &self,
         arrival: Arrival,
@@ -366,22 +394,23 @@ impl RemoteServer {
 
         let from = arrival.source;
         let mut stream = Box::new(self.entrance.handshake(arrival, deadline).await?);
-        let Some(peer_chain) = stream.get_ref().1.peer_certificates() else {
+        let (_, session) = stream.get_ref();
+        let is_tls12 = session.protocol_version() == Some(ProtocolVersion::TLSv1_2);
+        let is_http2 = session.alpn_protocol() == Some(b"h2");
+        let Some(peer_chain) = session.peer_certificates() else {
             return Some(EstablishedConnection::Anonymous(stream));
         };
         let caller =
             RemoteCaller::identify(peer_chain, from, &self.daemon, self.trust.subscribe()).await?;
 
         // A session's key counts only on TLS 1.3, and so cannot reach gRPC on anything older.
-        if stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_2)
-            && !matches!(caller, RemoteCaller::Client(_))
-        {
+        if is_tls12 && !matches!(caller, RemoteCaller::Client(_)) {
             return Some(EstablishedConnection::Anonymous(stream));
         }
 
         // A Vault client may present an unrelated certificate, and rely on its token.
         if matches!(caller, RemoteCaller::Stranger(_))
-            && stream.get_ref().1.alpn_protocol() != Some(b"h2")
+            && !is_http2
             && compat::is_request(timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?)
         {
             return Some(EstablishedConnection::Anonymous(stream));
@@ -408,39 +437,41 @@ async fn relay(
     rejection: Option<String>,
     servers: &Servers,
 ) {
-    let (ours, theirs) = duplex(RELAY_BYTES);
+    let (relay_end, server_end) = duplex(RELAY_BYTES);
     // Dropped with this future, which cancels requests in progress and discards those not yet
     // started.
     let (_closed_tx, closed) = oneshot::channel();
-    let is_key = matches!(proof, Proof::Key(_));
+    let has_key = matches!(proof, Proof::Key(_));
 
     let routing = async move {
         let remote = RemotePeer { proof, source, closed };
-        let mut connection = Connection::from_remote(theirs, key, remote);
-        match (connection.read_greeting().await, rejection) {
-            (Some(true), None) if is_key => drop(servers.grpc.send(Ok(connection)).await),
-            (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),
-            (Some(false), None) => (servers.docker)(connection),
-            (Some(false), Some(reason)) => {
+        let mut connection = Connection::from_remote(server_end, key, remote);
+        let Some(protocol) = connection.read_greeting().await else { return };
+        match (protocol, rejection) {
+            (Protocol::Grpc, None) if has_key => drop(servers.grpc.send(Ok(connection)).await),
+            // A certificate from `--tls-ca` is valid only for the HTTP APIs.
+            (Protocol::Grpc, None) => {}
+            (Protocol::Grpc, Some(_)) => drop(servers.logins.send(Ok(connection)).await),
+            (Protocol::Http1, None) => (servers.docker)(connection),
+            (Protocol::Http1, Some(reason)) => {
                 connection.send_final_response(unauthorized(&reason).as_bytes()).await;
             }
-            (Some(true), None) | (None, _) => {}
         }
     };
 
     let (mut from_client, mut to_client) = split(stream);
-    let (mut from_us, mut to_us) = split(ours);
+    let (mut from_server, mut to_server) = split(relay_end);
     let copying = async {
         // When either direction ends, close both. Poll the response direction first, because a
         // server may respond and close without reading the whole request.
         tokio::select! {
             biased;
-            _ = copy(&mut from_us, &mut to_client) => {
+            _ = copy(&mut from_server, &mut to_client) => {
                 timeout(HANDSHAKE_DEADLINE, to_client.shutdown()).await.ok();
             }
-            _ = copy(&mut from_client, &mut to_us) => {}
+            _ = copy(&mut from_client, &mut to_server) => {}
         }
-        drop((from_us, to_us));
+        drop((from_server, to_server));
     };
 
     tokio::join!(copying, routing);

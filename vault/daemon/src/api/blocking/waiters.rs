@@ -2,7 +2,7 @@
 //! permissions, so that a query runs only when something that concerns it has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,7 +93,11 @@ impl Waiters {
     }
 
     /// Runs until no query is left, or this node stops being a manager.
-    async fn follow(self: Arc<Self>, manager: Arc<Manager>, mut cursor: EventCursor) {
+    async fn follow(
+        self: Arc<Self>,
+        manager: Arc<Manager>,
+        mut cursor: EventCursor,
+    ) -> ControlFlow<()> {
         let mut applied = manager.consensus().events().applied();
         let mut check_at = Instant::now();
         let mut had_leader_at = Instant::now();
@@ -108,16 +112,15 @@ impl Waiters {
             cursor = EventCursor::after(index);
             catalog_index = new_index;
 
-            let is_due = check_at <= Instant::now();
-            if is_due {
+            if check_at <= Instant::now() {
                 check_at = Instant::now() + CHECK_INTERVAL;
                 let leader = manager.consensus().raft_status().leader;
                 had_leader_at = leader.map_or(had_leader_at, |_| Instant::now());
-            }
-            if is_due && !self.check(&manager, had_leader_at.elapsed() > MAJORITY_TIMEOUT) {
-                return;
+                let is_leaderless = had_leader_at.elapsed() > MAJORITY_TIMEOUT;
+                self.check(&manager, is_leaderless)?;
             }
 
+            // Pause, and then wait for a new log entry or the next check.
             tokio::join!(throttle.end().wait(), sleep(PAUSE_MIN));
             timeout_at(check_at, applied.changed()).await.ok();
         }
@@ -134,20 +137,21 @@ impl Waiters {
         }
     }
 
-    /// Wakes the queries whose permissions have changed. Returns whether the task is still needed.
-    fn check(&self, manager: &Arc<Manager>, is_leaderless: bool) -> bool {
+    /// Wakes the queries whose permissions have changed. Breaks if the task is no longer needed.
+    fn check(&self, manager: &Arc<Manager>, is_leaderless: bool) -> ControlFlow<()> {
         let is_serving = self.daemon.manager().is_ok_and(|current| Arc::ptr_eq(&current, manager));
         let view = manager.consensus().view();
         let mut channels = self.channels.lock();
         channels.take_if(|channels| !is_serving || channels.is_leaderless.is_closed());
-        let Some(channels) = channels.as_mut() else { return false };
+        let Some(channels) = channels.as_mut() else { return ControlFlow::Break(()) };
+
         channels.topics.retain(|_, sender| !sender.is_closed());
         channels.logins.retain(|_, login| !login.bindings.is_closed());
         for login in channels.logins.values() {
             login.publish(&login.reader.permissions_in(&view.state));
         }
         send_if_different(&channels.is_leaderless, is_leaderless);
-        true
+        ControlFlow::Continue(())
     }
 }
 
@@ -163,11 +167,13 @@ impl Waiter {
     /// Waits until the result or the caller's permissions may have changed.
     pub(super) async fn wait_for_change(&mut self) -> Result<(), Status> {
         let Self { context, slot, topic, bindings, is_leaderless } = self;
+        // A waiting query holds a slot instead of memory.
         if let Some(reservation) = &context.reserved {
             reservation.release();
         }
         let slot = slot.get_or_insert_with(|| context.waiters.slots.acquire(context.payer));
 
+        // The channels close when this node stops being a manager.
         let is_serving = slot.run_while_held(async {
             tokio::select! {
                 changed = topic.changed() => changed.is_ok(),

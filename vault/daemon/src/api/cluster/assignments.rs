@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coffer_agent::{ValueReader, Values, image_credentials};
+use coffer_agent::{Value, ValueReader, Values, image_credentials};
 use coffer_core::id::{NodeId, ObjectId, TaskId};
 use coffer_core::limits::{
     ASSIGNMENT_BYTES_MAX, HELD_REPORTED_MAX, TASK_CHANGES_MAX, TASK_ERROR_BYTES_MAX,
@@ -29,6 +29,7 @@ use tonic::Status;
 
 use super::engines::{self, templates};
 use super::task_message::{task_to, wire_id};
+use crate::api::errors::invalid;
 
 type MessageSender = mpsc::Sender<Result<AssignmentsMessage, Status>>;
 
@@ -43,6 +44,7 @@ pub(in crate::api) async fn stream_assignments(
     // Whether a node is a Docker Engine never changes.
     let engine = view.state.node(node).filter(|node| node.engine.is_some()).map(|node| node.id);
     drop(view);
+
     let mut outgoing = AssignmentStream {
         messages,
         engine,
@@ -53,6 +55,7 @@ pub(in crate::api) async fn stream_assignments(
         bytes: 0,
         rendered: BTreeMap::new(),
     };
+
     let mut before = Arc::new(Assignments::new());
     loop {
         let current = Arc::clone(&assigned.borrow_and_update().assignments);
@@ -70,6 +73,7 @@ pub(in crate::api) async fn stream_assignments(
             return;
         }
         before = current;
+
         tokio::select! {
             changed = assigned.changed() => if changed.is_err() { return },
             () = outgoing.messages.closed() => return,
@@ -142,6 +146,7 @@ impl AssignmentStream {
     ) -> Result<(), Disconnected> {
         let old_keys = self.values(before);
         let new_keys = self.values(current);
+        // Values go ahead of the tasks that use them, and are withdrawn after them.
         self.add_values(manager, &new_keys - &old_keys).await?;
 
         for (id, task) in current {
@@ -162,21 +167,36 @@ impl AssignmentStream {
             self.add(AssignmentAction::Remove, Item::Task(task), 0).await?;
         }
 
-        // Withdraw unused values, and the rendered templates of tasks that are no longer starting.
-        let mut unused: Vec<_> =
-            old_keys.difference(&new_keys).map(|key| (key.class, wire_id(*key))).collect();
-        let is_starting =
-            |id: &TaskId| current.get(id).is_some_and(|task| task.reached < TaskState::Running);
-        for (_, ids) in self.rendered.extract_if(.., |id, _| !is_starting(id)) {
-            unused.extend(ids);
-        }
-        for (class, id) in unused {
-            let value = AssignedValue { id, ..Default::default() };
-            self.add(AssignmentAction::Remove, value_item(class, value), 0).await?;
-        }
+        self.withdraw_values(&old_keys - &new_keys, current).await?;
 
-        let is_flushed = self.part.is_empty() && !self.has_more;
-        if is_flushed && self.has_started { Ok(()) } else { self.send(false).await }
+        // Even an empty message is needed to start the stream, or to end a series of parts.
+        if !self.part.is_empty() || self.has_more || !self.has_started {
+            self.send(false).await?;
+        }
+        Ok(())
+    }
+
+    /// Withdraws unused values, and the rendered templates of tasks that are no longer starting.
+    async fn withdraw_values(
+        &mut self,
+        keys: BTreeSet<ValueKey>,
+        tasks: &Assignments,
+    ) -> Result<(), Disconnected> {
+        let mut unused: Vec<_> = keys.into_iter().map(|key| (key.class, wire_id(key))).collect();
+        let started = self.rendered.extract_if(.., |id, _| {
+            tasks.get(id).is_none_or(|task| task.reached >= TaskState::Running)
+        });
+        unused.extend(started.flat_map(|(_, templates)| templates));
+
+        for (class, id) in unused {
+            self.add_value(
+                AssignmentAction::Remove,
+                class,
+                AssignedValue { id, ..Default::default() },
+            )
+            .await?;
+        }
+        Ok(())
     }
 
     async fn add_values(
@@ -191,8 +211,8 @@ impl AssignmentStream {
                 continue;
             }
             // If the value has since been removed, the task reports it as missing.
-            if let Some((value, bytes)) = decrypt_value(&mut reader, key) {
-                self.add(AssignmentAction::Update, value_item(key.class, value), bytes).await?;
+            if let Some(value) = decrypt_value(&mut reader, key) {
+                self.add_value(AssignmentAction::Update, key.class, value).await?;
             }
             if key.field.is_some() {
                 // Yield, because extracting small fields from large objects can take a long time
@@ -231,18 +251,27 @@ impl AssignmentStream {
 
         self.rendered.insert(id, rendered.keys().cloned().collect());
         for ((class, id), value) in rendered {
-            let data = value.content.expose().to_vec();
-            let bytes = value.content.len();
-            let meta = Some(swarmkit::Meta {
-                created_at: Some(nanos_to_period(value.created_at.nanos())),
-            });
-            let spec = Some(swarmkit::SecretSpec { data, templating: None });
-            let item = value_item(class, AssignedValue { id, meta, spec });
-            self.add(AssignmentAction::Update, item, bytes).await?;
+            self.add_value(AssignmentAction::Update, class, assigned_value(id, &value, None))
+                .await?;
         }
         Ok(Some(outgoing))
     }
 
+    async fn add_value(
+        &mut self,
+        action: AssignmentAction,
+        class: Class,
+        value: AssignedValue,
+    ) -> Result<(), Disconnected> {
+        let bytes = value.spec.as_ref().map_or(0, |spec| spec.data.len());
+        let item = match class {
+            Class::Secret => Item::Secret(value),
+            Class::Config => Item::Config(value),
+        };
+        self.add(action, item, bytes).await
+    }
+
+    /// Adds a change of about `bytes` bytes to the next message, and sends that if it is full.
     async fn add(
         &mut self,
         action: AssignmentAction,
@@ -253,10 +282,12 @@ impl AssignmentStream {
         if self.engine.is_none() && self.bytes > 0 && bytes > ASSIGNMENT_BYTES_MAX / 4 {
             self.send(true).await?;
         }
+
         let assignment = Some(swarmkit::Assignment { item: Some(assignment) });
         self.part.push(AssignmentChange { assignment, action: action.into() });
         // Allow for the overhead of IDs and numbers.
         self.bytes = self.bytes.saturating_add(bytes).saturating_add(256);
+
         // An engine stops any task missing from the first message, so never split that one.
         let can_split = self.engine.is_none() || self.has_started;
         let max_bytes = if self.engine.is_some() { ENGINE_BYTES } else { ASSIGNMENT_BYTES_MAX / 2 };
@@ -268,7 +299,10 @@ impl AssignmentStream {
         let kind = if self.has_started { Type::Incremental } else { Type::Complete };
         let applies_to = if self.has_started { self.count.to_string() } else { String::new() };
         self.count = self.count.saturating_add(1);
-        (self.has_started, self.has_more, self.bytes) = (true, has_more, 0);
+        self.has_started = true;
+        self.has_more = has_more;
+        self.bytes = 0;
+
         let message = AssignmentsMessage {
             r#type: kind.into(),
             applies_to,
@@ -294,38 +328,37 @@ async fn reject_task(
     manager.act(action).await.map(drop).map_err(|_| Disconnected)
 }
 
-fn value_item(class: Class, value: AssignedValue) -> Item {
-    match class {
-        Class::Secret => Item::Secret(value),
-        Class::Config => Item::Config(value),
-    }
+/// Decrypts a version or field for the node that needs it. A failure is logged.
+fn decrypt_value(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<AssignedValue> {
+    let value = match reader.get(key) {
+        Ok(value) => value?,
+        Err(error) => {
+            tracing::error!(
+                object = %key.object,
+                version = key.version,
+                %error,
+                "cannot decrypt a secret or config for a node's task"
+            );
+            return None;
+        }
+    };
+
+    let driver = swarmkit::Driver { name: template::DRIVER.to_owned(), ..Default::default() };
+    Some(assigned_value(wire_id(key), &value, value.is_template.then_some(driver)))
 }
 
-/// Decrypts a version or field for the node that needs it, and returns it with its length.
-fn decrypt_value(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, usize)> {
-    let opened = reader.get(key).inspect_err(|error| {
-        tracing::error!(
-            object = %key.object,
-            version = key.version,
-            %error,
-            "cannot decrypt a secret or config for a node's task"
-        );
-    });
-    let decrypted = opened.ok()??;
-
+fn assigned_value(
+    id: String,
+    value: &Value,
+    templating: Option<swarmkit::Driver>,
+) -> AssignedValue {
     // This buffer, and the transport's, are wiped when they are freed.
-    let data = decrypted.content.expose().to_vec();
-    let created_at = nanos_to_period(decrypted.created_at.nanos());
-    let bytes = data.len();
-    let driver = || swarmkit::Driver { name: template::DRIVER.to_owned(), ..Default::default() };
-    let templating = decrypted.is_template.then(driver);
-
-    let value = AssignedValue {
-        id: wire_id(key),
-        meta: Some(swarmkit::Meta { created_at: Some(created_at) }),
+    let data = value.content.expose().to_vec();
+    AssignedValue {
+        id,
+        meta: Some(swarmkit::Meta { created_at: Some(nanos_to_period(value.created_at.nanos())) }),
         spec: Some(swarmkit::SecretSpec { data, templating }),
-    };
-    Some((value, bytes))
+    }
 }
 
 /// Returns the registry credentials for an engine's task. If they are unavailable, the engine
@@ -339,7 +372,10 @@ fn registry_credentials(manager: &Arc<Manager>, task: &Assignment) -> Option<Str
         image_credentials::header(&image.reference, value.content.expose())
             .map_err(|error| error.to_string())
     });
-    header.inspect_err(|error| tracing::error!(object = %key.object, error, "pulling an image without credentials")).ok()
+    if let Err(error) = &header {
+        tracing::error!(object = %key.object, error, "pulling an image without credentials");
+    }
+    header.ok()
 }
 
 /// Validates a node's task status updates. Updates for other nodes' tasks and for finished tasks
@@ -373,8 +409,10 @@ fn parse_task_report(
     update: swarmkit::TaskStatusUpdate,
 ) -> Result<TaskReport, Status> {
     let status = update.status.unwrap_or_default();
-    let state = TaskState::from_number(status.state).filter(|state| *state <= TaskState::Rejected);
-    let state = state.ok_or_else(|| Status::invalid_argument("invalid task state"))?;
+    // The states after `Rejected` are for the managers to assign.
+    let state = TaskState::from_number(status.state)
+        .filter(|state| *state <= TaskState::Rejected)
+        .ok_or_else(|| invalid("invalid task state"))?;
 
     let mut held = BTreeSet::new();
     for reported in update.coffer_held {
@@ -386,10 +424,13 @@ fn parse_task_report(
             is_standby: reported.is_standby,
         });
     }
+    // Only a task that is starting or running holds any versions.
     let is_active = (TaskState::Starting..=TaskState::Running).contains(&state);
 
-    let exit_code = status.container.as_ref().map(|container| container.exit_code);
-    let exit_code = exit_code.filter(|_| state.has_ended());
+    let exit_code = match &status.container {
+        Some(container) if state.has_ended() => Some(container.exit_code),
+        _ => None,
+    };
     let ports = status.port_status.iter().flat_map(|status| &status.ports).filter_map(decode_port);
     let container = status.container.map(|container| {
         Arc::new(ContainerStatus { id: container.container_id, ports: ports.collect() })

@@ -44,17 +44,14 @@ impl NodeCa for Daemon {
         &self,
         request: Request<swarmkit::IssueNodeCertificateRequest>,
     ) -> Reply<swarmkit::IssueNodeCertificateResponse> {
-        let identity = request
-            .extensions()
-            .get::<ProvenIdentity>()
-            .cloned()
-            .unwrap_or(ProvenIdentity::Nothing);
+        let identity = request.extensions().get().cloned().unwrap_or(ProvenIdentity::Nothing);
         let request = request.into_inner();
         let manager = self.manager()?;
 
         if request.coffer_dry_run {
-            let role = self.poll_limiter.run(Box::pin(manager.role_of_token(&request.token))).await;
-            let role = role.map_err(admit_status)?;
+            // Only tell the node which role its token would grant.
+            let lookup = Box::pin(manager.role_of_token(&request.token));
+            let role = self.poll_limiter.run(lookup).await.map_err(admit_status)?;
             return Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
                 coffer_grants_manager: role == Role::Manager,
                 ..Default::default()
@@ -67,6 +64,7 @@ impl NodeCa for Daemon {
             Ok(node_spec::Availability::Drain) => Availability::Drain,
             Err(_) => return Err(Status::invalid_argument("unknown availability")),
         };
+
         // Limit concurrency, because all calls that are waiting for the same response from the
         // leader resume at once.
         let issuance = Box::pin(issue_to(&manager, identity, &request, availability));
@@ -82,28 +80,36 @@ impl NodeCa for Daemon {
         &self,
         request: Request<swarmkit::NodeCertificateStatusRequest>,
     ) -> Reply<swarmkit::NodeCertificateStatusResponse> {
-        let text = request.into_inner().node_id;
+        let id = request.into_inner().node_id;
         let (_, view) = self.view().await?;
-        let id = NodeId::parse(&text).ok();
-        let node = id.and_then(|id| view.state.node(id));
-        let node = node.ok_or_else(|| Status::not_found(format!("node {text} not found")))?;
+        let Some(node) = NodeId::parse(&id).ok().and_then(|id| view.state.node(id)) else {
+            return Err(Status::not_found(format!("node {id} not found")));
+        };
 
-        let state = || swarmkit::IssuanceStatus { state: State::Issued.into(), err: String::new() };
-        let role = match node.role {
-            Role::Worker => swarmkit::NodeRole::Worker,
-            Role::Manager => swarmkit::NodeRole::Manager,
+        let certificate = swarmkit::Certificate {
+            // A stock engine only accepts a certificate that comes with its own CSR.
+            csr: node.engine.as_ref().map_or_default(|engine| engine.request.clone()),
+            certificate: node.certificate.clone().into_bytes(),
+            ..certificate_summary(node.id, node.role, State::Issued)
         };
         Ok(Response::new(swarmkit::NodeCertificateStatusResponse {
-            status: Some(state()),
-            certificate: Some(swarmkit::Certificate {
-                role: role.into(),
-                // A stock engine only accepts a certificate that comes with its own CSR.
-                csr: node.engine.as_ref().map_or_default(|engine| engine.request.clone()),
-                status: Some(state()),
-                certificate: node.certificate.clone().into_bytes(),
-                cn: node.id.to_string(),
-            }),
+            status: certificate.status.clone(),
+            certificate: Some(certificate),
         }))
+    }
+}
+
+/// Describes a node's certificate as SwarmKit does, without its contents.
+pub(super) fn certificate_summary(id: NodeId, role: Role, state: State) -> swarmkit::Certificate {
+    let role = match role {
+        Role::Worker => swarmkit::NodeRole::Worker,
+        Role::Manager => swarmkit::NodeRole::Manager,
+    };
+    swarmkit::Certificate {
+        role: role.into(),
+        status: Some(swarmkit::IssuanceStatus { state: state.into(), err: String::new() }),
+        cn: id.to_string(),
+        ..swarmkit::Certificate::default()
     }
 }
 
@@ -119,23 +125,29 @@ async fn issue_to(
             manager.renew(node_of(&claim)?, KeyPin(*claim.key.bytes()), &request.csr).await
         }
         ProvenIdentity::Key(claim) => {
-            let id = node_of(&claim)?;
-            let key = KeyPin(*claim.key.bytes());
-            manager.renew_expired(id, key, &request.csr).await
+            manager.renew_expired(node_of(&claim)?, KeyPin(*claim.key.bytes()), &request.csr).await
         }
         ProvenIdentity::Nothing | ProvenIdentity::Node(_) | ProvenIdentity::Peer(_) => {
-            let level = Some(Level(request.coffer_level)).filter(|level| *level >= Level::FIRST);
-            let csr = request.csr.as_slice();
-            let token = request.token.as_str();
-            let node = NodeId::parse(&request.coffer_claimed_node).ok().filter(|_| level.is_some());
-            let claim = node.map(|node| RecordClaim {
-                node,
-                rollovers: rollovers_from(&request.coffer_rollovers),
-            });
-            manager.admit(Applicant { request: csr, token, availability, level, claim }).await
+            manager.admit(applicant(request, availability)).await
         }
     };
     issued.map_err(admit_status)
+}
+
+/// Parses a request to join with a token.
+fn applicant(
+    request: &swarmkit::IssueNodeCertificateRequest,
+    availability: Availability,
+) -> Applicant<'_> {
+    // A stock engine sends no feature level, and cannot claim an existing node record.
+    let level = Some(Level(request.coffer_level)).filter(|level| *level >= Level::FIRST);
+    let claim = match NodeId::parse(&request.coffer_claimed_node) {
+        Ok(node) if level.is_some() => {
+            Some(RecordClaim { node, rollovers: rollovers_from(&request.coffer_rollovers) })
+        }
+        _ => None,
+    };
+    Applicant { request: &request.csr, token: &request.token, availability, level, claim }
 }
 
 fn node_of(claim: &Claim) -> Result<NodeId, Status> {

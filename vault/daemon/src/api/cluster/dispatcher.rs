@@ -2,7 +2,6 @@
 //! and status updates.
 
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use coffer_agent::certificates::wire;
@@ -11,22 +10,25 @@ use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::limits::{WORKER_BEAT, WORKER_BEAT_SPREAD};
-use coffer_core::node::{Availability, Machine, Role, WorkerDescription};
+use coffer_core::node::{Availability, Machine, WorkerDescription};
 use coffer_core::state::command::{Action, ServiceAction};
 use coffer_core::time::Timestamp;
 use coffer_manager::Manager;
 use coffer_manager::node_sessions::{NewSession, NodeSessionInfo, SessionError};
 use coffer_os::entropy;
 use coffer_proto::swarmkit::dispatcher_server::Dispatcher;
-use coffer_proto::swarmkit::{self, node_spec};
+use coffer_proto::swarmkit::{self, issuance_status, node_spec};
 use coffer_service_spec::volume_report::holder_report_from_bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tonic::{Request, Response, Status};
 
 use super::assignments;
+use super::ca::certificate_summary;
 use super::callers::caller;
+use crate::api::admission::ResponseStream;
+use crate::api::convert::non_zero;
 use crate::api::errors::invalid;
 use crate::api::node_connection::NodePeer;
 use crate::api::{Reply, errors};
@@ -34,8 +36,6 @@ use crate::node::Daemon;
 
 /// The load-balancing weight given to every manager. Swarm uses the same value.
 const WEIGHT: i64 = 10;
-
-type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn session_status(error: SessionError) -> Status {
     match error {
@@ -68,6 +68,9 @@ fn parse_description(
 
     let manager_ip = manager_addr.parse().ok().map(|addr: SocketAddr| addr.ip());
     let advertised = reported.coffer_address.and_then(|text| text.parse().ok());
+    let mut candidates = [advertised, origin].into_iter().flatten();
+    let address = candidates.find_map(|address| worker_address(address, manager_ip));
+
     let machine = Machine {
         os: platform.os,
         architecture: platform.architecture,
@@ -75,29 +78,36 @@ fn parse_description(
         memory_bytes: u64::try_from(resources.memory_bytes).unwrap_or(0),
         labels: Labels::default(),
         runs_images: reported.coffer_runs_images,
-        engine_silent_since: (reported.coffer_engine_silent_since > 0)
-            .then(|| Timestamp::from_nanos(reported.coffer_engine_silent_since)),
+        engine_silent_since: non_zero(reported.coffer_engine_silent_since)
+            .map(Timestamp::from_nanos),
         is_rootless: reported.coffer_is_rootless,
         is_dedicated: reported.coffer_is_dedicated,
-        address: advertised
-            .into_iter()
-            .chain(origin)
-            .find_map(|address| worker_address(address, manager_ip)),
+        address,
     };
 
+    // A stock engine reports no feature level.
     let level = Level(reported.coffer_level.max(Level::FIRST.0));
     let hostname = reported.hostname;
     let engine_version = engine.engine_version;
     let description = WorkerDescription { hostname, engine_version, level, machine };
-    let description = description.with_labels(engine.labels);
-    description.map_err(invalid)
+    description.with_labels(engine.labels).map_err(invalid)
 }
 
-fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit::SessionMessage {
-    let role = match update.role {
-        Role::Worker => swarmkit::NodeRole::Worker,
-        Role::Manager => swarmkit::NodeRole::Manager,
+/// Builds the message that tells a node about itself, the managers and the root CA.
+fn session_message(
+    id: NodeId,
+    session: ObjectId,
+    update: &NodeSessionInfo,
+) -> swarmkit::SessionMessage {
+    // In Swarm, `Rotate` tells the node to renew its certificate now.
+    let issuance = if update.is_to_renew {
+        issuance_status::State::Rotate
+    } else {
+        issuance_status::State::Issued
     };
+    let certificate = certificate_summary(id, update.role, issuance);
+    let role = certificate.role;
+
     let availability = match update.availability {
         Availability::Active => node_spec::Availability::Active,
         Availability::Pause => node_spec::Availability::Pause,
@@ -107,23 +117,9 @@ fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit:
     let labels = update.labels.as_map().clone();
     let spec = swarmkit::NodeSpec {
         annotations: Some(swarmkit::Annotations { name: String::new(), labels }),
-        desired_role: role.into(),
+        desired_role: role,
         membership: node_spec::Membership::Accepted.into(),
         availability: availability.into(),
-    };
-
-    // In Swarm, `Rotate` tells the node to renew its certificate now.
-    let state = if update.is_to_renew {
-        swarmkit::issuance_status::State::Rotate
-    } else {
-        swarmkit::issuance_status::State::Issued
-    };
-    let status = swarmkit::IssuanceStatus { state: state.into(), err: String::new() };
-    let certificate = swarmkit::Certificate {
-        role: role.into(),
-        status: Some(status),
-        cn: id.to_string(),
-        ..swarmkit::Certificate::default()
     };
 
     let ready = swarmkit::node_status::State::Ready.into();
@@ -139,7 +135,7 @@ fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit:
             description: None,
             status: Some(swarmkit::NodeStatus { state: ready }),
             certificate: Some(certificate),
-            role: role.into(),
+            role,
         }),
         managers: managers.collect(),
         root_ca: update.roots.as_bytes().to_vec(),
@@ -170,11 +166,11 @@ impl Dispatcher for Daemon {
         let trust_root = tls.unwrap_or_default().trust_root;
         let manager = self.manager()?;
         let description = parse_description(description, origin, &manager.announced_address())?;
-        let new_session = manager.begin_session(id, description, &trust_root).await;
-        let new_session = new_session.map_err(session_status)?;
-        let NewSession { session, session_info } = new_session;
-        let messages =
-            WatchStream::new(session_info).map(move |update| Ok(message(id, session, &update)));
+
+        let NewSession { session, session_info } =
+            manager.begin_session(id, description, &trust_root).await.map_err(session_status)?;
+        let messages = WatchStream::new(session_info)
+            .map(move |update| Ok(session_message(id, session, &update)));
         Ok(Response::new(Box::pin(messages)))
     }
 
@@ -214,6 +210,7 @@ impl Dispatcher for Daemon {
         let manager = self.manager()?;
         manager.sessions().record_heartbeat(id, session).map_err(session_status)?;
 
+        // A report on the holders of volumes is sent instead of task updates.
         if let Some(bytes) = request.coffer_holders {
             return update_holders(&manager, id, session, &bytes).await.map(Response::new);
         }
@@ -226,8 +223,7 @@ impl Dispatcher for Daemon {
 
         let reports = assignments::reports(&manager.consensus().view().state, id, request.updates)?;
         if !reports.is_empty() {
-            let permission = manager.sessions().wait_for_write_permit(id, session).await;
-            permission.map_err(session_status)?;
+            manager.sessions().wait_for_write_permit(id, session).await.map_err(session_status)?;
             manager.act(Action::Service(ServiceAction::ReportTasks(id, reports))).await?;
         }
         Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
@@ -287,8 +283,7 @@ async fn update_holders(
     let report = report.map_err(|_| Status::invalid_argument("invalid holder report"))?;
     let changes = manager.filter_holder_report(id, report).await?;
     if changes.is_some() {
-        let permission = manager.sessions().wait_for_write_permit(id, session).await;
-        permission.map_err(session_status)?;
+        manager.sessions().wait_for_write_permit(id, session).await.map_err(session_status)?;
     }
 
     let receipt = manager.store_holder_report(id, changes).await?;

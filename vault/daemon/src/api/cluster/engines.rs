@@ -23,7 +23,7 @@ pub(in crate::api) fn task(
     task: &Assignment,
     registry: Option<String>,
 ) -> swarmkit::Task {
-    let container = task.spec.as_deref().map(|spec| describe(spec, task, registry));
+    let container = task.spec.as_deref().map(|spec| container_spec(spec, task, registry));
     let image = task.spec.as_ref().and_then(|spec| spec.image.as_ref());
     let options = image.map(|image| &image.options);
     swarmkit::Task {
@@ -41,18 +41,19 @@ pub(in crate::api) fn task(
     }
 }
 
-fn describe(
+fn container_spec(
     spec: &TaskSpec,
     task: &Assignment,
     registry: Option<String>,
 ) -> swarmkit::ContainerSpec {
     let image = spec.image.as_ref();
-    let references_for = |class: Class| {
-        // Keep the order of the grants. A grant without a version is still listed, so that the
-        // engine reports it as missing.
-        let grants = spec.grants.iter().zip(&task.versions);
-        let grants = grants.filter(move |(grant, _)| grant.is_file() && grant.class == class);
-        grants.map(|(grant, version)| reference(grant, version.unwrap_or(0))).collect()
+    let healthcheck = match &spec.health {
+        Some(check) => Some(health(check)),
+        None if image.is_some_and(|image| image.options.has_no_health_check) => {
+            Some(disabled_health_check())
+        }
+        // The engine then uses the image's health check.
+        None => None,
     };
 
     let base = swarmkit::ContainerSpec {
@@ -63,17 +64,11 @@ fn describe(
         dir: if spec.workdir.is_root() { String::new() } else { spec.workdir.as_str().to_owned() },
         user: image.map_or_default(|image| image.user.as_str().to_owned()),
         stop_grace_period: Some(nanos_to_period(spec.stop.grace_ns)),
-        secrets: references_for(Class::Secret),
+        secrets: references(spec, task, Class::Secret),
         hostname: spec.hostname.as_ref().map_or_default(|name| name.as_str().to_owned()),
-        // If this is unset, the engine uses the image's health check.
-        healthcheck: match &spec.health {
-            None if image.is_some_and(|image| image.options.has_no_health_check) => {
-                Some(disabled_health_check())
-            }
-            health => health.as_ref().map(self::health),
-        },
+        healthcheck,
         stop_signal: spec.stop.signal.to_string(),
-        configs: references_for(Class::Config),
+        configs: references(spec, task, Class::Config),
         pull_options: registry.map(|registry_auth| swarmkit::PullOptions { registry_auth }),
         ..swarmkit::ContainerSpec::default()
     };
@@ -82,6 +77,14 @@ fn describe(
         Some(image) => container::add_options(base, &image.options),
         None => base,
     }
+}
+
+/// Lists a task's secrets or configs, in the order of the grants. A grant without a version is still
+/// listed, so that the engine reports it as missing.
+fn references(spec: &TaskSpec, task: &Assignment, class: Class) -> Vec<swarmkit::ValueReference> {
+    let grants = spec.grants.iter().zip(&task.versions);
+    let files = grants.filter(|(grant, _)| grant.is_file() && grant.class == class);
+    files.map(|(grant, version)| reference(grant, version.unwrap_or(0))).collect()
 }
 
 fn reference(grant: &Grant, version: u32) -> swarmkit::ValueReference {

@@ -1,44 +1,45 @@
 //! SwarmKit's `LogBroker` service, through which nodes receive log subscriptions and publish task
 //! output.
 
-use std::pin::Pin;
-
+use coffer_agent::LogLine;
 use coffer_agent::log_broker::{LogListener, LogQuery, SubscriptionEvent};
-use coffer_agent::{LogLine, Range};
 use coffer_core::id::TaskId;
 use coffer_manager::client::wire::{encode_tail, nanos_to_period, period_to_nanos};
 use coffer_os::clock;
 use coffer_proto::swarmkit::log_broker_server::LogBroker;
 use coffer_proto::swarmkit::{self, LogStream};
 use coffer_runner::output::Stream as TaskStream;
-use futures_util::{Stream, stream};
+use futures_util::stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::callers::caller;
 use crate::api::Reply;
+use crate::api::admission::ResponseStream;
+use crate::api::convert::non_zero;
 use crate::node::Daemon;
 
 /// The maximum size of a log line, which matches the limit on Coffer's own nodes.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-fn message(event: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
+fn subscription_message(event: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
     match event {
         SubscriptionEvent::Close(number) => swarmkit::SubscriptionMessage {
             id: number.to_string(),
             close: true,
             ..swarmkit::SubscriptionMessage::default()
         },
-        SubscriptionEvent::Open(
-            number,
-            LogQuery { tasks, range: Range { tail, since, follow } },
-        ) => {
+        SubscriptionEvent::Open(number, LogQuery { tasks, range }) => {
             let task_ids = tasks.iter().map(ToString::to_string).collect();
-            let tail = encode_tail(tail);
-            let since = (since > 0).then(|| nanos_to_period(since));
+            let tail = encode_tail(range.tail);
+            let since = non_zero(range.since).map(nanos_to_period);
             swarmkit::SubscriptionMessage {
                 id: number.to_string(),
                 selector: Some(swarmkit::LogSelector { task_ids }),
-                options: Some(swarmkit::LogSubscriptionOptions { follow, tail, since }),
+                options: Some(swarmkit::LogSubscriptionOptions {
+                    follow: range.follow,
+                    tail,
+                    since,
+                }),
                 close: false,
             }
         }
@@ -61,8 +62,7 @@ fn decode_line(message: swarmkit::LogMessage) -> Option<LogLine> {
 }
 
 impl LogBroker for Daemon {
-    type ListenSubscriptionsStream =
-        Pin<Box<dyn Stream<Item = Result<swarmkit::SubscriptionMessage, Status>> + Send>>;
+    type ListenSubscriptionsStream = ResponseStream<swarmkit::SubscriptionMessage>;
 
     async fn listen_subscriptions(
         &self,
@@ -76,7 +76,7 @@ impl LogBroker for Daemon {
         let listener = self.broker.listen(caller(&request)?);
         let events = stream::unfold(listener, async |mut listener: LogListener| {
             let event = listener.next().await?;
-            Some((Ok(message(event)), listener))
+            Some((Ok(subscription_message(event)), listener))
         });
         Ok(Response::new(Box::pin(events)))
     }
@@ -95,7 +95,7 @@ impl LogBroker for Daemon {
         let mut next = Some(first);
         while let Some(message) = next {
             for line in message.messages.into_iter().filter_map(decode_line) {
-                publisher.send_line(line).await.then_some(()).ok_or_else(disconnected)?;
+                publisher.send_line(line).await.ok_or_else(disconnected)?;
             }
             next = messages.message().await?;
         }

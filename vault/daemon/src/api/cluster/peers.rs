@@ -29,6 +29,7 @@ use crate::api::{Reply, attach};
 use crate::node::Daemon;
 
 impl Managers for Daemon {
+    /// Records the peer key of a node that is becoming a manager, and sends it the data keys.
     async fn admit(&self, request: Request<v1::AdmitRequest>) -> Reply<v1::AdmitResponse> {
         let (manager, view) = self.view().await?;
         let node = manager_record(claim_of(&request).as_ref(), &view.state)?;
@@ -46,8 +47,11 @@ impl Managers for Daemon {
         // a key that was created after its demotion.
         let keys = manager.keys().export();
         let view = manager.read().await?;
-        let cluster = view.state.cluster().filter(|_| !view.state.has_removed(node.id, raft_id));
-        let lock = manager.open_active_unlock_key(cluster.ok_or_else(demotion_error)?)?;
+        if view.state.has_removed(node.id, raft_id) {
+            return Err(demotion_error());
+        }
+        let cluster = view.state.cluster().ok_or_else(demotion_error)?;
+        let lock = manager.open_active_unlock_key(cluster)?;
 
         tracing::info!(node = %node.id, "admitted a manager and sent it the keys");
         Ok(Response::new(v1::AdmitResponse {
@@ -103,8 +107,7 @@ impl Managers for Daemon {
         let (manager, view) = self.view().await?;
         let id = member(&request, &manager, &view.state)?;
         let v1::RenewManagerRequest { request, key_in_use } = request.into_inner();
-        let renewed = manager.renew(id, parse_pin(&key_in_use)?, &request).await;
-        renewed.map_err(ca::admit_status)?;
+        manager.renew(id, parse_pin(&key_in_use)?, &request).await.map_err(ca::admit_status)?;
         Ok(Response::new(v1::RenewManagerResponse {}))
     }
 
@@ -218,8 +221,10 @@ async fn require_admissible(
     node: &Node,
     description: &ManagerDescription,
 ) -> Result<u64, Status> {
-    let raft_id =
-        node.raft_id.filter(|_| node.raft_peer.demotion.is_none()).ok_or_else(demotion_error)?;
+    if node.raft_peer.demotion.is_some() {
+        return Err(demotion_error());
+    }
+    let raft_id = node.raft_id.ok_or_else(demotion_error)?;
 
     if view.members().members.iter().any(|member| member.raft_id == raft_id) {
         // The node would rejoin with an empty log, under a Raft ID that has already acknowledged
@@ -239,6 +244,8 @@ async fn require_admissible(
         )));
     }
 
+    // Another record may have this address from the past. Refuse only if that manager still responds
+    // there.
     if let Some(id) = view.state.manager_at(node.id, &description.addr)
         && let Some(other) = view.state.node(id)
         && other.raft_peer.peer_key.is_some()

@@ -16,7 +16,7 @@ use coffer_os::clock;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::peers_server::Peers;
-use coffer_raft::{decode_tip, encode_tip};
+use coffer_raft::{View, decode_tip, encode_tip};
 use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Response, Status};
 
@@ -35,15 +35,11 @@ impl Peers for Daemon {
         if request.cluster_id != local.cluster.as_str() {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
-        let tip = request.tip.take().map(decode_tip).transpose();
-        let tip = tip.map_err(invalid)?;
+        let tip = request.tip.take().map(decode_tip).transpose().map_err(invalid)?;
 
         let view = manager.consensus().view();
-        let members = request.members.iter().take(MANAGERS_LISTED_MAX);
-        let members = members
-            .filter_map(|member| Some((NodeId::parse(&member.node_id).ok()?, member.raft_id)));
-        let (removed, present): (Vec<_>, Vec<_>) =
-            members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
+        let (removed, present): (Vec<_>, Vec<_>) = listed_members(&request)
+            .partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
 
         let member = manager.dialer().peer_by_key(key);
         let caller = member
@@ -63,10 +59,6 @@ impl Peers for Daemon {
             manager.verify_address(caller, key, addr.to_string());
         }
 
-        let mut membership = view.members();
-        for member in &mut membership.members {
-            member.addr = manager.dialer().address_of(member.id.as_str()).unwrap_or_default();
-        }
         let deleted = removed.iter().filter(|(id, _)| view.state.node(*id).is_none());
         Ok(Response::new(v1::ProbeResponse {
             deleted: deleted.map(|(_, raft_id)| *raft_id).collect(),
@@ -80,9 +72,24 @@ impl Peers for Daemon {
             contradicts_tip: tip.is_some_and(|tip| view.contradicts(&tip)),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
             rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
-            membership: caller.map(|_| encode_members(&membership)),
+            membership: caller.is_some().then(|| members_with_addresses(&manager, &view)),
         }))
     }
+}
+
+/// Returns the node IDs and Raft IDs of the members that the caller knows of.
+fn listed_members(request: &v1::ProbeRequest) -> impl Iterator<Item = (NodeId, u64)> {
+    let members = request.members.iter().take(MANAGERS_LISTED_MAX);
+    members.filter_map(|member| Some((NodeId::parse(&member.node_id).ok()?, member.raft_id)))
+}
+
+/// Lists Raft's members with the addresses at which this manager reaches them.
+fn members_with_addresses(manager: &Manager, view: &View) -> v1::MemberList {
+    let mut membership = view.members();
+    for member in &mut membership.members {
+        member.addr = manager.dialer().address_of(member.id.as_str()).unwrap_or_default();
+    }
+    encode_members(&membership)
 }
 
 /// Returns the listed manager that was admitted with this peer key.

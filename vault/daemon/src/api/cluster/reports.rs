@@ -6,6 +6,7 @@ use coffer_manager::Manager;
 use coffer_proto::v1;
 
 use crate::api::operator::api_port::local_listener;
+use crate::api::operator::status::warning;
 use crate::metrics::cluster_health::ClusterHealth;
 
 /// Returns this manager's report.
@@ -14,17 +15,17 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
 
     // Only the leader reports the members' progress. It includes itself, so that all managers show
     // the same table.
-    let followers = raft_status.members.iter().filter(|_| raft_status.is_leader);
-    let followers = followers.map(|member| v1::FollowerState {
+    let members = if raft_status.is_leader { raft_status.members.as_slice() } else { &[] };
+    let followers = members.iter().map(|member| v1::FollowerState {
         node_id: member.node_id.clone(),
         matched: member.matched,
         silent_ms: member.silent_millis,
         stuck_ms: member.stuck_millis,
     });
 
-    let warnings = local_warnings(&facts).into_iter().map(crate::api::operator::status::warning);
-    let digests = manager.consensus().digests().latest().into_iter();
-    let digests = digests.map(|StateDigest { index, version, digest }| v1::StateDigest {
+    let warnings = local_warnings(&facts).into_iter().map(warning);
+    let latest_digests = manager.consensus().digests().latest().into_iter();
+    let digests = latest_digests.map(|StateDigest { index, version, digest }| v1::StateDigest {
         index,
         version,
         digest,

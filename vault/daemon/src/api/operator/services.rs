@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use coffer_core::access::{Kind, Permissions, RequiredPermission, Verb};
+use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::number::saturate;
 use coffer_core::service::task::Task;
 use coffer_core::state::State;
@@ -19,7 +19,7 @@ use coffer_proto::v1::{
 use tonic::{Request, Response, Streaming};
 
 use super::{holders, logs, nodes, specs};
-use crate::api::admission::{Reader, ResponseStream};
+use crate::api::admission::{Reader, ResponseStream, permission_to_read};
 use crate::api::convert::non_zero;
 use crate::api::errors::OrStatus as _;
 use crate::api::{Reply, attach, convert};
@@ -195,11 +195,10 @@ impl Services for Daemon {
         let reader = Reader::from_request(self, &request)?;
         let query = request.get_ref();
         let service = permissions.find_service(&view.state, &query.reference).or_status()?;
-        let required =
-            RequiredPermission::new(Verb::Read, Kind::Service, service.spec.name.as_str());
-        let required = RequiredPermission { id: Some(service.id.object()), ..required };
+        let required = permission_to_read(service);
         let require = move |permissions: &Permissions| permissions.require(&required);
         require(&permissions).or_status()?;
+
         let (lines, work) =
             logs::from_all_nodes(self.output(manager), service.id, logs::range_of(query));
         self.spawn_for(convert::payer(&request), work);

@@ -3,13 +3,34 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 
-use coffer_core::node::connection_slots::LimitKey;
-use coffer_os::cpu_share::CpuShare;
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
+use coffer_os::cpu_share::CpuShares;
 use parking_lot::Mutex;
 
-use crate::api::connection_slots::ConnectionSlot;
+use crate::api::connection_slots::{ConnectionSlot, ConnectionSlots};
+
+/// The connection slots of an HTTP server, which are separate for senders with a token.
+pub(in crate::api) struct SenderSlots {
+    anonymous: Arc<ConnectionSlots>,
+    with_token: Arc<ConnectionSlots>,
+}
+
+impl SenderSlots {
+    pub(in crate::api) fn new(anonymous: ConnectionLimits, with_token: ConnectionLimits) -> Self {
+        Self {
+            anonymous: ConnectionSlots::new(anonymous),
+            with_token: ConnectionSlots::new(with_token),
+        }
+    }
+
+    fn acquire(&self, key: LimitKey) -> ConnectionSlot {
+        let has_token = matches!(key, LimitKey::Identity(_));
+        if has_token { self.with_token.acquire(key) } else { self.anonymous.acquire(key) }
+    }
+}
 
 /// The key that one connection is currently charged to.
 pub(in crate::api) struct Payer(Mutex<LimitKey>);
@@ -32,15 +53,20 @@ impl Payer {
     pub(in crate::api) async fn run<T>(
         &self,
         serving: impl Future<Output = T>,
-        resources_of: impl Fn(LimitKey) -> (ConnectionSlot, CpuShare),
+        slots: &SenderSlots,
+        cpu_shares: &CpuShares,
     ) -> Option<T> {
         let mut serving = pin!(serving);
         let mut current_key = *self.0.lock();
-        let (mut slot, mut cpu_share) = resources_of(current_key);
+        let mut slot = slots.acquire(current_key);
+        let mut cpu_share = cpu_shares.for_caller(current_key);
+
         poll_fn(|context| {
             let key = *self.0.lock();
             if key != current_key {
-                (current_key, (slot, cpu_share)) = (key, resources_of(key));
+                current_key = key;
+                slot = slots.acquire(key);
+                cpu_share = cpu_shares.for_caller(key);
             }
             if slot.poll(context).is_err() {
                 return Poll::Ready(None);

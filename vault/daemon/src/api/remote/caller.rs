@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{Client, ClientRejection, RECHECK_INTERVAL};
 use super::files::ClientTrust;
+use crate::api::admission::permissions_of_key;
 use crate::api::listener::Proof;
 use crate::node::Daemon;
 
@@ -77,6 +78,7 @@ impl RemoteCaller {
             }
         }
 
+        // Look for a session again, because one may have arrived in the meantime.
         Some(Self::session(daemon, key, from.address).unwrap_or(Self::Stranger(key)))
     }
 
@@ -125,22 +127,25 @@ impl RemoteCaller {
             }
             Self::Stranger(key) => {
                 sleep(login_timeout).await;
-                let is_waiting =
-                    || daemon.manager().is_ok_and(|manager| manager.is_calling_provider(key));
-                let deadline = Instant::now() + PROVIDER_TIMEOUT;
-                let mut grace = Duration::ZERO;
-                while is_waiting() && Instant::now() < deadline {
-                    sleep(CLOSE_GRACE).await;
-                    grace = CLOSE_GRACE;
-                }
-                sleep(grace).await;
+                wait_for_provider(daemon, key).await;
             }
         }
     }
 }
 
+/// Waits while a key's login is calling an OIDC provider, and then for its response to be delivered.
+async fn wait_for_provider(daemon: &Daemon, key: &KeyDigest) {
+    let deadline = Instant::now() + PROVIDER_TIMEOUT;
+    let mut grace = Duration::ZERO;
+    while daemon.manager().is_ok_and(|manager| manager.is_calling_provider(key))
+        && Instant::now() < deadline
+    {
+        sleep(CLOSE_GRACE).await;
+        grace = CLOSE_GRACE;
+    }
+    sleep(grace).await;
+}
+
 fn permissions_of(daemon: &Daemon, key: &KeyDigest) -> Permissions {
-    let Ok(manager) = daemon.manager() else { return Permissions::default() };
-    let now = manager.now();
-    manager.consensus().with_state(|state| state.policy().permissions_of_key(key, now))
+    daemon.manager().map_or_default(|manager| permissions_of_key(&manager, key))
 }

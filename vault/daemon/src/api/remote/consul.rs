@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
 use coffer_core::cluster::balancer::Source;
-use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
+use coffer_core::node::connection_slots::ConnectionLimits;
 use futures_util::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -26,9 +26,8 @@ use tonic::Status;
 
 use super::Entrance;
 use crate::api::compat::{Adapter, CompatServer};
-use crate::api::connection_slots::ConnectionSlots;
-use crate::api::listener::{Peer, Proof};
-use crate::api::public::{HEADER_BYTES_MAX, NEEDS_TLS, Payer, READ_TIMEOUT};
+use crate::api::listener::Peer;
+use crate::api::public::{HEADER_BYTES_MAX, NEEDS_TLS, Payer, READ_TIMEOUT, SenderSlots};
 use crate::node::Daemon;
 
 /// The limit on connections that have not sent a valid token, counted by source address.
@@ -66,8 +65,7 @@ pub(super) struct ConsulServer {
     daemon: Arc<Daemon>,
     entrance: Arc<Entrance>,
     api: Arc<CompatServer>,
-    anonymous: Arc<ConnectionSlots>,
-    with_token: Arc<ConnectionSlots>,
+    slots: SenderSlots,
     /// The permits for open sockets.
     pub(super) open: Arc<Semaphore>,
 }
@@ -82,8 +80,7 @@ impl ConsulServer {
             entrance,
             api: vault.with_adapter(CONSUL),
             open: Arc::new(Semaphore::new(anonymous.total + with_token.total + CLOSING_MAX)),
-            anonymous: ConnectionSlots::new(anonymous),
-            with_token: ConnectionSlots::new(with_token),
+            slots: SenderSlots::new(anonymous, with_token),
         }
     }
 
@@ -110,11 +107,7 @@ impl ConsulServer {
             }
         };
 
-        let serving = payer.run(serving.boxed(), |key| {
-            let has_token = matches!(key, LimitKey::Identity(_));
-            let slots = if has_token { &self.with_token } else { &self.anonymous };
-            (slots.acquire(key), self.daemon.cpu_shares.for_caller(key))
-        });
+        let serving = payer.run(serving.boxed(), &self.slots, &self.daemon.cpu_shares);
         if let Some(Err(error)) = serving.await {
             tracing::debug!(%from, %error, "a connection to Consul's API failed");
         }
@@ -149,7 +142,7 @@ impl ConsulServer {
             self.entrance.source_of(link.source, &head.headers)
         };
         let source = forwarded.unwrap_or(link.source);
-        let peer = Peer::remote(Proof::Anonymous, source.address.into(), source);
+        let peer = Peer::anonymous(source);
         let sender = match forwarded {
             _ if link.lacks_tls => Err(Status::invalid_argument(NEEDS_TLS)),
             Err(error) => Err(Status::invalid_argument(error.to_string())),

@@ -199,14 +199,17 @@ impl Port {
             desired.err().map(|error| error.to_string()).or_else(|| self.consul.problem.clone());
     }
 
+    /// Loads the operator's certificate if the settings have changed, or if a retry is due. After a
+    /// failure, the previous certificate stays in use.
     fn load_pair(&mut self, manager: Option<&Manager>, revision: u64) {
         let now_secs = clock::now().secs();
-        let is_due = self.pair_failed_secs.take_if(|secs| *secs != now_secs).is_some();
-        if self.pair_revision.replace(revision) == Some(revision) && !is_due {
+        let is_retry_due = self.pair_failed_secs.take_if(|secs| *secs != now_secs).is_some();
+        if self.pair_revision == Some(revision) && !is_retry_due {
             return;
         }
+        self.pair_revision = Some(revision);
 
-        let previous = self.status.pair_problem.take();
+        let previous_problem = self.status.pair_problem.take();
         let state = manager.map(|manager| manager.consensus().view().state);
         let cluster = state.as_ref().and_then(|state| state.cluster());
         let secrets = cluster.and_then(|cluster| cluster.settings.api.certificate.secrets());
@@ -223,7 +226,7 @@ impl Port {
                     self.pair = secret_pair::find_earlier_pair(manager, &state, secrets);
                 }
                 self.status.pair_problem = Some(error.to_string());
-                if self.status.pair_problem != previous {
+                if self.status.pair_problem != previous_problem {
                     tracing::warn!(%error, "cannot load the API port's new certificate");
                 }
             }

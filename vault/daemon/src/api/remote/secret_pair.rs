@@ -6,6 +6,7 @@ use coffer_core::id::ObjectId;
 use coffer_core::secret::{Class, Version};
 use coffer_core::state::State;
 use coffer_manager::{Manager, ValueError};
+use coffer_memory::Guarded;
 use coffer_pki::validity::Validity;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -62,32 +63,34 @@ pub(super) fn find_earlier_pair(
     versions(chain).find_map(|chain| versions(key).find_map(|key| load(manager, chain, key).ok()))
 }
 
+/// Decrypts a certificate chain and a key, and checks that they match and are valid now.
 fn load(
     manager: &Manager,
     chain: (ObjectId, &Version),
     key: (ObjectId, &Version),
 ) -> Result<Arc<CertifiedKey>, PairError> {
-    let decrypt = |(id, version): (ObjectId, &Version)| {
-        if version.sealed.value_len() > PEM_BYTES_MAX {
-            return Err(PairError::TooLarge);
-        }
-        Ok(manager.open_version(Class::Secret, id, version)?)
-    };
-
-    let chain = decrypt(chain)?;
-    let validity = Validity::from_first_certificate(chain.expose()).ok_or(PairError::Chain)?;
+    let chain_pem = decrypt(manager, chain)?;
+    let validity = Validity::from_first_certificate(chain_pem.expose()).ok_or(PairError::Chain)?;
     if !(validity.not_before_secs..=validity.not_after_secs).contains(&manager.wall_time().secs()) {
         return Err(PairError::Validity);
     }
 
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.expose()).collect();
-    let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(PairError::Chain)?;
-    let key = PrivateKeyDer::from_pem_slice(decrypt(key)?.expose()).map_err(|_| PairError::Key)?;
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain_pem.expose()).collect();
+    let certificates = parsed.ok().filter(|parsed| !parsed.is_empty()).ok_or(PairError::Chain)?;
+    let key = PrivateKeyDer::from_pem_slice(decrypt(manager, key)?.expose())
+        .map_err(|_| PairError::Key)?;
 
-    match CertifiedKey::from_der(chain, key, &coffer_tls::provider()) {
+    match CertifiedKey::from_der(certificates, key, &coffer_tls::provider()) {
         Ok(pair) => Ok(Arc::new(pair)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(PairError::Mismatch),
         Err(rustls::Error::InvalidCertificate(_)) => Err(PairError::Chain),
         Err(_) => Err(PairError::Key),
     }
+}
+
+fn decrypt(manager: &Manager, (id, version): (ObjectId, &Version)) -> Result<Guarded, PairError> {
+    if version.sealed.value_len() > PEM_BYTES_MAX {
+        return Err(PairError::TooLarge);
+    }
+    Ok(manager.open_version(Class::Secret, id, version)?)
 }

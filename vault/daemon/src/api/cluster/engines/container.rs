@@ -9,6 +9,9 @@ use coffer_proto::swarmkit::{
     VolumeOptions,
 };
 
+/// Docker's enum values for the types of mounts. The default, 0, is a bind mount.
+const VOLUME_MOUNT: i32 = 1;
+const TMPFS_MOUNT: i32 = 2;
 /// Mount propagation modes, indexed by Docker's enum values.
 const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 /// The label that marks a predefined network, which every engine has.
@@ -82,7 +85,7 @@ fn mount(mount: &service::Mount) -> Mount {
             let name = volume.driver.clone();
             let options = volume.options.clone();
             let has_driver = !name.is_empty() || !options.is_empty();
-            message.r#type = 1;
+            message.r#type = VOLUME_MOUNT;
             message.source.clone_from(&volume.name);
             message.volume_options = Some(VolumeOptions {
                 nocopy: volume.skips_copy,
@@ -91,7 +94,7 @@ fn mount(mount: &service::Mount) -> Mount {
             });
         }
         Source::Tmpfs { bytes, mode } => {
-            message.r#type = 2;
+            message.r#type = TMPFS_MOUNT;
             message.tmpfs_options =
                 Some(TmpfsOptions { size_bytes: saturate::<i64>(*bytes), mode: *mode });
         }

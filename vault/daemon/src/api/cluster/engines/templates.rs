@@ -15,7 +15,7 @@ use coffer_core::service::assignment::{Assignment, ValueKey};
 use coffer_core::service::task::TaskState;
 use coffer_manager::Manager;
 use coffer_os::error_chain::chain;
-use coffer_proto::swarmkit::{ContainerSpec, ValueReference};
+use coffer_proto::swarmkit::ContainerSpec;
 
 use crate::api::cluster::task_message::wire_id;
 
@@ -39,40 +39,48 @@ pub(in crate::api) async fn render_templates(
     container: &mut ContainerSpec,
 ) -> Result<RenderedValues, String> {
     let templates: Vec<_> = task.files().filter(|key| is_template(manager, *key)).collect();
-    for key in &templates {
-        let references =
-            if key.class.is_secret() { &mut container.secrets } else { &mut container.configs };
-        let is_match = |reference: &&mut ValueReference| reference.id == wire_id(*key);
-        references
-            .iter_mut()
-            .filter(is_match)
-            .for_each(|reference| reference.id = task_scoped_id(*key, id));
-    }
-    let originals: Vec<String> = template_fields(container).map(|(text, _)| text.clone()).collect();
-    let is_variable: Vec<bool> =
-        template_fields(container).map(|(_, is_variable)| is_variable).collect();
+    scope_references(container, &templates, id);
+
+    // The engine needs the values only until the task is running.
     let needs_values = !templates.is_empty() && task.reached < TaskState::Running;
-    if !needs_values && !originals.iter().any(|text| text.contains("{{")) {
+    if !needs_values && !template_fields(container).any(|(text, _)| text.contains("{{")) {
         return Ok(RenderedValues::new());
     }
-    template_fields(container).for_each(|(text, _)| text.clear());
+
+    // Take the strings out first, so that the engine never gets an unrendered one.
+    let originals: Vec<_> = template_fields(container)
+        .map(|(text, is_variable)| (std::mem::take(text), is_variable))
+        .collect();
     let recipient =
         recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
-    let values = decrypt_values(manager, task.files().filter(|_| needs_values))?;
+    let values =
+        if needs_values { decrypt_values(manager, task.files())? } else { BTreeMap::new() };
+
     let task = task.clone();
-    let rendered = recipient.render(move |renderer| {
-        let texts = originals
-            .iter()
-            .zip(&is_variable)
-            .map(|(text, is_variable)| render_and_escape(renderer, text, *is_variable));
-        Ok::<_, RenderError>((
-            texts.collect::<Result<Vec<_>, _>>()?,
-            render_values(renderer, id, &task, &values)?,
-        ))
+    let rendering = recipient.render(move |renderer| {
+        let mut literals = Vec::new();
+        for (text, is_variable) in &originals {
+            literals.push(render_and_escape(renderer, text, *is_variable)?);
+        }
+        Ok::<_, RenderError>((literals, render_values(renderer, id, &task, &values)?))
     });
-    let (literals, rendered) = rendered.await.map_err(|error| chain(&error))?;
-    template_fields(container).zip(literals).for_each(|((text, _), literal)| *text = literal);
+    let (literals, rendered) = rendering.await.map_err(|error| chain(&error))?;
+
+    for ((text, _), literal) in template_fields(container).zip(literals) {
+        *text = literal;
+    }
     Ok(rendered)
+}
+
+/// Points a container's references to templates at the task's own rendered copies.
+fn scope_references(container: &mut ContainerSpec, templates: &[ValueKey], task: TaskId) {
+    for key in templates {
+        let references =
+            if key.class.is_secret() { &mut container.secrets } else { &mut container.configs };
+        for reference in references.iter_mut().filter(|reference| reference.id == wire_id(*key)) {
+            reference.id = task_scoped_id(*key, task);
+        }
+    }
 }
 
 fn task_scoped_id(key: ValueKey, task: TaskId) -> String {
@@ -143,12 +151,11 @@ fn render_values(
         Some(GrantedValue { position, grant, version: key.version, value })
     });
     let granted_values: Vec<_> = granted_values.collect();
-    let templates = values.iter().filter(|(_, value)| value.is_template);
-    let render = |(key, value): (&ValueKey, _)| {
-        Ok((
-            (key.class, task_scoped_id(*key, id)),
-            renderer.render_value(key.class, value, &granted_values)?.value,
-        ))
-    };
-    templates.map(render).collect()
+
+    let mut rendered = RenderedValues::new();
+    for (key, template) in values.iter().filter(|(_, value)| value.is_template) {
+        let value = renderer.render_value(key.class, template, &granted_values)?.value;
+        rendered.insert((key.class, task_scoped_id(*key, id)), value);
+    }
+    Ok(rendered)
 }
