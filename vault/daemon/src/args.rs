@@ -260,9 +260,7 @@ impl Args {
         let default_socket = || PathBuf::from(DOCKER_SOCKET);
         self.docker_host.clone().or_else(|| (self.runner == Runner::Docker).then(default_socket))
     }
-}
 
-impl Args {
     /// Returns the audit log's retention settings and sinks.
     pub(crate) fn audit(&self) -> coffer_audit::Settings {
         let journal = self.audit_journal.then(|| Sink::Journal(JOURNAL_SOCKET.into()));

@@ -301,8 +301,8 @@ async fn serve_until_stopped(
     }
 }
 
-/// Returns the volume service, and whether to offer it to Docker. A rootless or dedicated daemon has
-/// no volume service.
+/// Returns the volume service, and whether to offer it to Docker. A rootless or dedicated daemon
+/// has no volume service.
 fn create_volume_service(
     args: &Args,
     is_rootless: bool,

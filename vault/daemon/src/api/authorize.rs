@@ -1,7 +1,6 @@
 //! The gate: middleware that authorizes and audits every call.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
@@ -26,6 +25,7 @@ use coffer_raft::{Freshness, with_call_deadline};
 use prost::Message;
 use tokio::runtime::Handle;
 use tonic::body::Body;
+use tonic::codegen::BoxFuture;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::util::MapRequest;
@@ -139,7 +139,7 @@ pub(super) struct Gate<S> {
     gate: GateLayer,
 }
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = BoxFuture<Response<Body>, Infallible>;
 
 impl<S> Service<Request<Body>> for Gate<S>
 where

@@ -2,7 +2,6 @@
 //! caller's permissions come from its node record or, for a peer key, from Raft's membership.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -23,6 +22,7 @@ use coffer_proto::ErrorReason;
 use coffer_tls::peer::ProvenIdentity;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::BoxFuture;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
@@ -104,7 +104,7 @@ pub(super) struct NodeGate<S> {
     gate: NodeGateLayer,
 }
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = BoxFuture<Response<Body>, Infallible>;
 
 impl<S> Service<Request<Body>> for NodeGate<S>
 where

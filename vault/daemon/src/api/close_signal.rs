@@ -9,21 +9,12 @@ use tokio::sync::oneshot;
 /// A signal that tells a connection to close.
 pub(super) enum CloseSignal {
     Never,
+    /// Fires when the channel receives a value.
     Awaited(oneshot::Receiver<()>),
     Fired,
 }
 
 impl CloseSignal {
-    /// Creates a signal that never fires.
-    pub(super) fn never() -> Self {
-        Self::Never
-    }
-
-    /// Creates a signal that fires when the channel receives a value.
-    pub(super) fn from_receiver(receiver: oneshot::Receiver<()>) -> Self {
-        Self::Awaited(receiver)
-    }
-
     /// Returns an error if the signal has fired. Otherwise, registers the waker.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if let Self::Awaited(receiver) = self {
@@ -61,7 +52,7 @@ mod tests {
         let mut signal = CloseSignal::Awaited(receiver);
         drop(sender);
         assert!(!has_fired(&mut signal) && !has_fired(&mut signal));
-        let mut never = CloseSignal::never();
+        let mut never = CloseSignal::Never;
         assert!(!has_fired(&mut never) && !has_fired(&mut never));
     }
 }

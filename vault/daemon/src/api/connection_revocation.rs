@@ -89,7 +89,7 @@ impl OpenConnections {
             revoked_at: None,
             close_tx,
         });
-        CloseSignal::from_receiver(close_rx)
+        CloseSignal::Awaited(close_rx)
     }
 
     /// Closes revoked connections. Returns the nodes that have started using their newest key.

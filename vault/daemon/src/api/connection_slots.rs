@@ -81,7 +81,7 @@ impl ConnectionSlots {
             evicted.close_tx.send(()).ok();
         }
 
-        let lost = CloseSignal::from_receiver(close_rx);
+        let lost = CloseSignal::Awaited(close_rx);
         ConnectionSlot { slots: Arc::clone(self), from: key, number, lost }
     }
 }

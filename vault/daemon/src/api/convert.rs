@@ -8,7 +8,7 @@ use coffer_core::access::{Caller, Kind, Permissions, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_MAX};
-use coffer_core::name::{Folded, SecretName};
+use coffer_core::name::Folded;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::{Node, NodeStatus, Role};
 use coffer_core::number::saturate;
@@ -22,7 +22,7 @@ use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::{HeldCount, State};
 use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;
-use coffer_manager::{Manager, RequestContext};
+use coffer_manager::{Changed, Manager, RequestContext};
 use coffer_proto::v1;
 use coffer_raft::RaftStatus;
 use prost::Message;
@@ -116,6 +116,11 @@ pub(super) fn response_for_objects<T>(message: T, objects: Vec<ObjectId>) -> Res
     response
 }
 
+/// Builds the response to a change, tagged with the objects that it affected.
+pub(super) fn change_response(changed: Changed) -> Response<v1::ChangeResponse> {
+    response_for_objects(v1::ChangeResponse { index: changed.index }, changed.objects)
+}
+
 /// Builds a response for a single object, and attaches the object's ID and name for the audit log.
 pub(super) fn response_for_named_object<T>(message: T, id: ObjectId, name: &str) -> Response<T> {
     let mut response = Response::new(message);
@@ -195,6 +200,21 @@ impl<T: Message> Page<T> {
     }
 }
 
+/// Fills a page with messages, each paired with its cursor. Returns the messages that fit, and the
+/// cursor for the next page.
+pub(super) fn paginate<T: Message>(
+    limit: usize,
+    items: impl Iterator<Item = (impl AsRef<str>, T)>,
+) -> (Vec<T>, String) {
+    let mut page = Page::new(limit);
+    for (cursor, message) in items {
+        if !page.push(cursor.as_ref(), message) {
+            break;
+        }
+    }
+    page.finish()
+}
+
 pub(super) fn nanos(timestamp: Timestamp) -> i64 {
     saturate(timestamp.nanos())
 }
@@ -216,10 +236,6 @@ pub(super) fn non_zero<T: Default + PartialEq>(number: T) -> Option<T> {
 
 pub(super) fn parse_labels(message: Option<v1::Labels>) -> Result<Option<Labels>, RequestError> {
     Ok(message.map(|message| Labels::parse(message.labels)).transpose()?)
-}
-
-pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), RequestError> {
-    Ok((SecretName::parse(&spec.name)?, Labels::parse(spec.labels)?))
 }
 
 /// Describes a secret or config, without its versions or its value.
@@ -367,7 +383,8 @@ pub(super) fn data(
     Ok(plaintext.expose().to_vec())
 }
 
-/// Describes a task. Its command, ports and error are hidden unless the caller may read its service.
+/// Describes a task. Its command, ports and error are hidden unless the caller may read its
+/// service.
 pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1::Task {
     let service_name = state.holder_name(task.service);
     let can_read = permissions.may(Verb::Read, Kind::Service, &service_name);

@@ -51,17 +51,6 @@ fn wrong_state(reason: ErrorReason, error: &dyn std::error::Error) -> Status {
     reason.attach(Status::failed_precondition(error.to_string()))
 }
 
-pub(super) fn call_status(error: CallError) -> Status {
-    match error {
-        CallError::NotInACluster => wrong_state(ErrorReason::NotInCluster, &error),
-        CallError::Locked => wrong_state(ErrorReason::Locked, &error),
-        CallError::Worker => wrong_state(ErrorReason::Worker, &error),
-        CallError::Manager(error) => call_error_status(&error),
-        CallError::Role(_) => Status::new(Code::FailedPrecondition, error.to_string()),
-        CallError::Value(_) => Status::new(Code::Internal, error.to_string()),
-    }
-}
-
 pub(super) fn init_status(error: InitError) -> Status {
     match error {
         InitError::Exists => refusal_status(&Refusal::ClusterExists),
@@ -72,7 +61,7 @@ pub(super) fn init_status(error: InitError) -> Status {
         InitError::Port(_) => Status::new(Code::Unavailable, chain(&error)),
         InitError::Join(error) => join_status(&error),
         InitError::Found(_) | InitError::Restore(_) => Status::new(Code::Internal, chain(&error)),
-        InitError::Call(error) => call_status(error),
+        InitError::Call(error) => error.into(),
         InitError::Locking(error) => locking_status(error),
     }
 }
@@ -182,7 +171,14 @@ impl From<Status> for JoinError {
 
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
-        call_status(error)
+        match error {
+            CallError::NotInACluster => wrong_state(ErrorReason::NotInCluster, &error),
+            CallError::Locked => wrong_state(ErrorReason::Locked, &error),
+            CallError::Worker => wrong_state(ErrorReason::Worker, &error),
+            CallError::Manager(error) => call_error_status(&error),
+            CallError::Role(_) => Self::new(Code::FailedPrecondition, error.to_string()),
+            CallError::Value(_) => Self::new(Code::Internal, error.to_string()),
+        }
     }
 }
 

@@ -203,7 +203,7 @@ impl Handshaker {
         // A peer is a stranger unless this node is a manager and recognizes it.
         let mut rank = Rank::Stranger;
         let mut limit_key = LimitKey::from(from);
-        let mut close_signal = CloseSignal::never();
+        let mut close_signal = CloseSignal::Never;
         if is_authenticated && let Some(manager) = manager {
             let state = manager.consensus().view().state;
             if let ProvenIdentity::Node(claim) = &identity {

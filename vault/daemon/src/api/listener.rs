@@ -101,6 +101,7 @@ pub(super) enum Proof {
 }
 
 /// The protocol that a client speaks.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Grpc,
     /// Docker's or Vault's API.
@@ -254,6 +255,17 @@ impl Connection {
         self.slot.as_mut().map_or(Ok(()), |slot| slot.poll(context))
     }
 
+    /// Prepares the connection for the HTTP/1 server, which flushes only once and does not detect
+    /// disconnects. Disables write buffering, and duplicates the descriptor to watch the peer.
+    pub(super) fn prepare_http1(&mut self) -> io::Result<DisconnectWatcher> {
+        self.stream.uncork();
+        let descriptor = match self.stream.get_ref() {
+            Either::Left(socket) => Some(socket.as_fd().try_clone_to_owned()?),
+            Either::Right(_) => None,
+        };
+        Ok(DisconnectWatcher { descriptor, closed: self.closed.take(), slot: self.slot.take() })
+    }
+
     /// Writes a final response, then reads until the peer disconnects. Closing with unread bytes
     /// could discard the response.
     pub(super) async fn send_final_response(mut self, response: &[u8]) {
@@ -352,19 +364,6 @@ async fn wait_for_hangup(
         if is_gone {
             return;
         }
-    }
-}
-
-impl Connection {
-    /// Prepares the connection for the HTTP/1 server, which flushes only once and does not detect
-    /// disconnects. Disables write buffering, and duplicates the descriptor to watch the peer.
-    pub(super) fn prepare_http1(&mut self) -> io::Result<DisconnectWatcher> {
-        self.stream.uncork();
-        let descriptor = match self.stream.get_ref() {
-            Either::Left(socket) => Some(socket.as_fd().try_clone_to_owned()?),
-            Either::Right(_) => None,
-        };
-        Ok(DisconnectWatcher { descriptor, closed: self.closed.take(), slot: self.slot.take() })
     }
 }
 

@@ -209,13 +209,11 @@ impl Remote {
         loop {
             // Choose the protocol now, because `refresh` may replace the socket.
             let consul = Endpoint::Consul { needs_tls: !self.port.is_consul_plain() };
+            let on_api = accept_on(self.port.socket(), Endpoint::Api, &permits);
+            let on_consul = accept_on(self.port.consul_socket(), consul, &server.consul.open);
             let incoming = tokio::select! {
-                Some(incoming) = accept_on(self.port.socket(), Endpoint::Api, &permits) => {
-                    Some(incoming)
-                }
-                Some(incoming) = accept_on(self.port.consul_socket(), consul, &server.consul.open) => {
-                    Some(incoming)
-                }
+                Some(incoming) = on_api => Some(incoming),
+                Some(incoming) = on_consul => Some(incoming),
                 _ = ticker.tick() => None,
             };
             self.refresh(&server).await;

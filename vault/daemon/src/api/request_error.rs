@@ -1,16 +1,14 @@
 //! Errors from validating API requests.
 
-use coffer_core::id::IdError;
 use coffer_core::keys::seal::ValueSizeError;
 use coffer_core::labels::LabelsError;
 use coffer_core::limits::BATCH_MAX;
-use coffer_core::name::{NameError, TargetError};
+use coffer_core::name::NameError;
 use coffer_core::secret::fields::FieldsError;
 use coffer_core::secret::rotation::ScheduleError;
 use coffer_core::secret::{VersionLabelError, VersionLimitError};
-use coffer_core::service::SpecError;
 use coffer_core::state::filter::FilterError;
-use coffer_core::template::{DriverError, TemplateError};
+use coffer_core::template::DriverError;
 use coffer_service_spec::message::MessageError;
 
 /// An error from validating a request.
@@ -20,16 +18,12 @@ pub(super) enum RequestError {
     Missing { field: &'static str },
     #[error("invalid argument: a request ID must be 16 bytes")]
     Request,
-    #[error("malformed secret reference: {0}")]
-    Id(#[from] IdError),
     #[error("expected one name and one JSON object: change fields in one value at a time")]
     Merge,
     #[error(transparent)]
     Fields(#[from] FieldsError),
     #[error(transparent)]
     Name(#[from] NameError),
-    #[error(transparent)]
-    Target(#[from] TargetError),
     #[error(transparent)]
     Labels(#[from] LabelsError),
     #[error(transparent)]
@@ -43,8 +37,6 @@ pub(super) enum RequestError {
     #[error("the request has {count} objects, but the limit is {BATCH_MAX}")]
     Batch { count: usize },
     #[error(transparent)]
-    Spec(#[from] SpecError),
-    #[error(transparent)]
     Schedule(#[from] ScheduleError),
     #[error("the secret has no rotation schedule yet; pass --rotate-every to set one")]
     NoInterval,
@@ -57,6 +49,4 @@ pub(super) enum RequestError {
     Message(#[from] MessageError),
     #[error(transparent)]
     Driver(#[from] DriverError),
-    #[error(transparent)]
-    Template(#[from] TemplateError),
 }

@@ -79,8 +79,8 @@ fn container_spec(
     }
 }
 
-/// Lists a task's secrets or configs, in the order of the grants. A grant without a version is still
-/// listed, so that the engine reports it as missing.
+/// Lists a task's secrets or configs, in the order of the grants. A grant without a version is
+/// still listed, so that the engine reports it as missing.
 fn references(spec: &TaskSpec, task: &Assignment, class: Class) -> Vec<swarmkit::ValueReference> {
     let grants = spec.grants.iter().zip(&task.versions);
     let files = grants.filter(|(grant, _)| grant.is_file() && grant.class == class);

@@ -244,8 +244,8 @@ async fn require_admissible(
         )));
     }
 
-    // Another record may have this address from the past. Refuse only if that manager still responds
-    // there.
+    // Another record may have this address from the past. Refuse only if that manager still
+    // responds there.
     if let Some(id) = view.state.manager_at(node.id, &description.addr)
         && let Some(other) = view.state.node(id)
         && other.raft_peer.peer_key.is_some()

@@ -169,14 +169,10 @@ impl Access for Daemon {
         let limit = convert::page_size(request.get_ref().limit);
         let state = &view.state;
         let now = manager.now();
-        let mut page = convert::Page::new(limit);
-        for name in state.policy().names_after(after) {
-            let identity = identities::encode_identity(state, &permissions, &name, now);
-            if identity.is_some_and(|identity| !page.push(name.as_str(), identity)) {
-                break;
-            }
-        }
-        let (identities, next) = page.finish();
+        let visible = state.policy().names_after(after).into_iter().filter_map(|name| {
+            Some((name.to_string(), identities::encode_identity(state, &permissions, &name, now)?))
+        });
+        let (identities, next) = convert::paginate(limit, visible);
         Ok(Response::new(v1::ListAccessResponse { identities, next, index: state.index() }))
     }
 

@@ -39,6 +39,7 @@ impl NodeCerts for Daemon {
         if !log.has_page(end, limit) {
             log = load_certificate_log(&manager, issued, is_owner).await?;
         }
+
         let page = log.page(end, limit).map(|(record, is_cross)| message(record, is_cross));
         let certificates = page.collect();
         let count = issued.count();

@@ -90,8 +90,8 @@ fn events_gone_status(error: EventsGone) -> Status {
     Status::out_of_range(error.to_string())
 }
 
-/// Sends events, starting with `batch`, until the last index is reached, the watcher disconnects, or
-/// it falls so far behind that events are evicted.
+/// Sends events, starting with `batch`, until the last index is reached, the watcher disconnects,
+/// or it falls so far behind that events are evicted.
 async fn send_events(
     events: Events,
     reader: Reader,

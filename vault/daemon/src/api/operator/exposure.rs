@@ -148,13 +148,9 @@ pub(super) async fn list_cases(
     let (_, view, permissions) = daemon.view_for(&request).await?;
     let after = request.get_ref().after.parse().unwrap_or(0);
     let cases = view.state.exposure().cases.values();
-    let mut page = convert::Page::new(PAGE_MAX);
-    for case in cases.filter(|case| case.number > after && permissions.may_see_case(case)) {
-        if !page.push(&case.number.to_string(), encode_case(&permissions, case)) {
-            break;
-        }
-    }
-    let (cases, next) = page.finish();
+    let visible = cases.filter(|case| case.number > after && permissions.may_see_case(case));
+    let messages = visible.map(|case| (case.number.to_string(), encode_case(&permissions, case)));
+    let (cases, next) = convert::paginate(PAGE_MAX, messages);
     Ok(v1::ListCasesResponse { cases, next })
 }
 
@@ -302,8 +298,8 @@ async fn find_report(
     report.await
 }
 
-/// Adds the reads that this manager's audit log has for the subject, newest first. They are added as
-/// they are found, so that a search that is canceled still has a result.
+/// Adds the reads that this manager's audit log has for the subject, newest first. They are added
+/// as they are found, so that a search that is canceled still has a result.
 async fn find_reads(
     files: Files,
     report: &Report,
@@ -314,7 +310,8 @@ async fn find_reads(
     let audit = files.audit.clone();
     spawn_blocking(move || audit.sync()).await.map_err(internal)??;
 
-    // If the subject is one token, ignore the identity's other logins. An empty ID matches them all.
+    // If the subject is one token, ignore the identity's other logins. An empty ID matches them
+    // all.
     let token_id = if let Subject::Token(id, _) = &report.subject { id } else { "" };
     let mut request = v1::AuditPageRequest {
         log: "reads".to_owned(),
@@ -427,8 +424,8 @@ fn encode_entry(
     }
 }
 
-/// Returns an entry's holders with their services. A volume is left out on each node where a program
-/// that uses it is listed.
+/// Returns an entry's holders with their services. A volume is left out on each node where a
+/// program that uses it is listed.
 fn listed_holders(entry: &Entry) -> Vec<&(String, Holder)> {
     let programs = entry.holders.iter().filter(|(_, holder)| holder.kind != HolderKind::Volume);
     let in_use: BTreeSet<_> = programs.map(|(service, holder)| (service, holder.node)).collect();

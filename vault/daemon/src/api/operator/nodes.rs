@@ -1,26 +1,19 @@
 //! The `Nodes` service, which manages the cluster's nodes.
 
-use std::sync::Arc;
-
 use coffer_core::labels::Labels;
-use coffer_core::node::{Availability, ConfirmedAttributes, Node, Role, is_one_word};
+use coffer_core::node::{Availability, ConfirmedAttributes, Role, is_one_word};
 use coffer_core::number::saturate;
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_manager::Reenrollment;
 use coffer_proto::v1;
 use coffer_proto::v1::nodes_server::Nodes;
-use coffer_raft::View;
 use tonic::{Request, Response, Status};
 
 use super::tokens;
+use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
-use crate::api::{Reply, convert, errors};
+use crate::api::{Reply, convert};
 use crate::node::{Daemon, NodeChange};
-
-/// Resolves a reference to a node.
-pub(in crate::api) fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Arc<Node>, Status> {
-    view.state.find_node(reference).map_err(|refusal| errors::refusal_status(&refusal))
-}
 
 impl Nodes for Daemon {
     async fn list(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
@@ -42,7 +35,7 @@ impl Nodes for Daemon {
         if reference == "self" {
             reference = manager.node_id().to_string();
         }
-        let node = find(&view, &reference)?;
+        let node = view.state.find_node(&reference).or_status()?;
         let blocker = manager.role_blocker(node.id).await;
         let role_blocker = blocker.map_or_default(|blocker| blocker.to_string());
         let message = convert::node(node, &manager.consensus().raft_status());
@@ -82,7 +75,7 @@ impl Nodes for Daemon {
         }
 
         let (manager, view) = self.view().await?;
-        let id = find(&view, &reference)?.id;
+        let id = view.state.find_node(&reference).or_status()?.id;
         let action = NodeAction::Confirm(id, ConfirmedAttributes { hostname, labels });
         let index = manager.act_for(context, Action::Node(action)).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))

@@ -40,13 +40,9 @@ impl Policy for Daemon {
             view.state.export_policy(&permissions, requested, manager.now()).or_status()?;
 
         // Only the size in bytes limits a page. Each line is its own cursor.
-        let mut page = convert::Page::new(usize::MAX);
-        for line in all_lines.iter().filter(|line| **line > after) {
-            if !page.push(line, line.clone()) {
-                break;
-            }
-        }
-        let (lines, next) = page.finish();
+        let remaining = all_lines.iter().filter(|line| **line > after);
+        let (lines, next) =
+            convert::paginate(usize::MAX, remaining.map(|line| (line, line.clone())));
 
         let index = view.state.policy().index();
         Ok(Response::new(v1::ExportPolicyResponse {

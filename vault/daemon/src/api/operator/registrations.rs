@@ -77,7 +77,8 @@ impl Registrations for Daemon {
         let serials: Vec<_> = selected.map(|registration| registration.serial).collect();
         drop(view);
 
-        // As in Consul, a program may repeat its own deregistration, so only a miss by `node` fails.
+        // As in Consul, a program may repeat its own deregistration, so only a miss by `node`
+        // fails.
         if serials.is_empty() && node.is_some() {
             return Err(Status::not_found(
                 "Unknown service ID: pass the instance's Node as ?node=IP, and use an admin's token",

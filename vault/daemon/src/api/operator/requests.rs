@@ -70,14 +70,11 @@ impl Requests for Daemon {
         let after = after.map(|id| ObjectId::parse(id.as_str())).transpose().map_err(invalid)?;
         let state = &view.state;
         let now = manager.now();
-        let mut page = convert::Page::new(limit);
-        for access_request in state.policy().requests_for(&permissions, after, now) {
-            let message = encode_request(state, &permissions, access_request, now);
-            if !page.push(access_request.id.as_str(), message) {
-                break;
-            }
-        }
-        let (requests, next) = page.finish();
+        let visible = state.policy().requests_for(&permissions, after, now);
+        let messages = visible.map(|request| {
+            (request.id.as_str(), encode_request(state, &permissions, request, now))
+        });
+        let (requests, next) = convert::paginate(limit, messages);
         Ok(Response::new(v1::ListRequestsResponse { requests, next }))
     }
 

@@ -10,8 +10,8 @@ use coffer_manager::Manager;
 use coffer_proto::v1;
 use tonic::Request;
 
-use super::secrets::{ChangeResult, change_response};
-use crate::api::convert::{HIDDEN, nanos, request_context};
+use super::secrets::ChangeResult;
+use crate::api::convert::{HIDDEN, change_response, nanos, request_context};
 use crate::api::enums::ToWire as _;
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;

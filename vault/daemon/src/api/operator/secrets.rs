@@ -4,6 +4,7 @@
 use coffer_core::access::{Permissions, RequiredPermission, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::Plaintext;
+use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::SecretName;
 use coffer_core::number::saturate;
@@ -20,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::{holders, schedules, transfer, trash};
 use crate::api::convert::{
-    self, idempotent_context, non_empty, non_zero, request_context, required_field,
+    self, change_response, idempotent_context, non_empty, non_zero, request_context, required_field,
 };
 use crate::api::errors::{OrStatus as _, invalid};
 use crate::api::request_error::RequestError;
@@ -29,11 +30,6 @@ use crate::node::Daemon;
 
 /// The result of a call that makes a change and returns no data.
 pub(super) type ChangeResult = Reply<v1::ChangeResponse>;
-
-pub(super) fn change_response(changed: Changed) -> Response<v1::ChangeResponse> {
-    let Changed { index, objects, .. } = changed;
-    convert::response_for_objects(v1::ChangeResponse { index }, objects)
-}
 
 fn check_batch_size<T>(values: Vec<T>) -> Result<Vec<T>, RequestError> {
     match values.len() {
@@ -62,7 +58,8 @@ fn parse_draft(class: Class, value: v1::NewValue) -> Result<NewSecret, RequestEr
     let value = Plaintext::new(value);
     let spec = required_field("spec", spec)?;
     let is_template = template::is_template_driver(&spec.template_driver)?;
-    let (name, labels) = convert::value_spec(spec)?;
+    let name = SecretName::parse(&spec.name)?;
+    let labels = Labels::parse(spec.labels)?;
     let value = parse_value(class, name.as_str(), is_object, value)?;
     let limit = VersionLimit::from_setting(version_limit)?;
     Ok(NewSecret {

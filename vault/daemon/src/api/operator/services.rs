@@ -7,7 +7,7 @@ use coffer_core::access::{Kind, Permissions, Verb};
 use coffer_core::number::saturate;
 use coffer_core::service::task::Task;
 use coffer_core::state::State;
-use coffer_manager::{CallError, Changed};
+use coffer_manager::Changed;
 use coffer_proto::v1::services_server::Services;
 use coffer_proto::v1::{
     AttachInput, AttachOutput, ChangeResponse, CreateServiceRequest, CreateServiceResponse,
@@ -18,17 +18,12 @@ use coffer_proto::v1::{
 };
 use tonic::{Request, Response, Streaming};
 
-use super::{holders, logs, nodes, specs};
+use super::{holders, logs, specs};
 use crate::api::admission::{Reader, ResponseStream, permission_to_read};
-use crate::api::convert::non_zero;
+use crate::api::convert::{change_response, non_zero};
 use crate::api::errors::OrStatus as _;
 use crate::api::{Reply, attach, convert};
 use crate::node::Daemon;
-
-pub(super) fn change_response(changed: Result<Changed, CallError>) -> Reply<ChangeResponse> {
-    let Changed { index, objects, .. } = changed?;
-    Ok(convert::response_for_objects(ChangeResponse { index }, objects))
-}
 
 /// Converts tasks to messages, sorted by slot and then newest first.
 fn task_messages<'a>(
@@ -106,7 +101,7 @@ impl Services for Daemon {
         let node = match node.as_str() {
             "" => None,
             "self" => Some(manager.node_id()),
-            node => Some(nodes::find(&view, node)?.id),
+            node => Some(view.state.find_node(node).or_status()?.id),
         };
         let service = match reference.as_str() {
             "" => None,
@@ -162,8 +157,7 @@ impl Services for Daemon {
         let spec = specs::decode_spec(spec)?;
         let manager = self.manager()?;
         let expected = non_zero(expected);
-        let changed = manager.update_service(context, &reference, expected, spec).await;
-        change_response(changed)
+        Ok(change_response(manager.update_service(context, &reference, expected, spec).await?))
     }
 
     async fn rollback(&self, request: Request<RollbackServiceRequest>) -> Reply<ChangeResponse> {
@@ -171,7 +165,7 @@ impl Services for Daemon {
         let RollbackServiceRequest { reference, expected } = request.into_inner();
         let manager = self.manager()?;
         let expected = non_zero(expected);
-        change_response(manager.rollback_service(context, &reference, expected).await)
+        Ok(change_response(manager.rollback_service(context, &reference, expected).await?))
     }
 
     async fn remove(&self, request: Request<RemoveServiceRequest>) -> Reply<RemoveServiceResponse> {

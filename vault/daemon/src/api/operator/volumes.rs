@@ -16,10 +16,9 @@ use coffer_service_spec::message;
 use tonic::{Request, Response, Status};
 
 use super::holders::{self, HELD_SHOWN_MAX};
-use super::services::change_response;
 use crate::api::Reply;
 use crate::api::admission::{Reader, ResponseStream};
-use crate::api::convert::{self, nanos};
+use crate::api::convert::{self, change_response, nanos};
 use crate::api::enums::ToWire as _;
 use crate::api::errors::{OrStatus as _, invalid};
 use crate::api::request_error::RequestError;
@@ -40,7 +39,7 @@ impl Volumes for Daemon {
         let spec = request.into_inner().spec.unwrap_or_default();
         let spec =
             prepare_spec(&manager, &view.state, &permissions, spec, &BTreeSet::new()).await?;
-        change_response(manager.create_volume(context, spec).await)
+        Ok(change_response(manager.create_volume(context, spec).await?))
     }
 
     async fn update_volume(
@@ -55,17 +54,16 @@ impl Volumes for Daemon {
         let volume = permissions.find_volume(&view.state, &spec.name).or_status()?;
         if !leave_stopped.is_empty() {
             let name = leave_stopped.chars().take(HOLDER_TEXT_BYTES_MAX).collect();
-            return change_response(manager.leave_stopped(context, volume.id, name).await);
+            return Ok(change_response(manager.leave_stopped(context, volume.id, name).await?));
         }
         if skip_failing {
-            return change_response(manager.skip_failing(context, volume.id).await);
+            return Ok(change_response(manager.skip_failing(context, volume.id).await?));
         }
         let spec =
             prepare_spec(&manager, &view.state, &permissions, spec, &volume.spec.placement.nodes)
                 .await?;
-        change_response(
-            manager.update_volume(context.forced_if(force), volume.id, expected, spec).await,
-        )
+        let context = context.forced_if(force);
+        Ok(change_response(manager.update_volume(context, volume.id, expected, spec).await?))
     }
 
     async fn list_volumes(
@@ -124,7 +122,7 @@ impl Volumes for Daemon {
         let volume =
             permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
         let node = find_node(&manager, &view.state, &request.get_ref().node)?;
-        change_response(manager.evict_volume(context, volume.id, node).await)
+        Ok(change_response(manager.evict_volume(context, volume.id, node).await?))
     }
 
     async fn remove_volume(
@@ -135,7 +133,7 @@ impl Volumes for Daemon {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let volume =
             permissions.find_volume(&view.state, &request.get_ref().reference).or_status()?;
-        change_response(manager.remove_volume(context, volume).await)
+        Ok(change_response(manager.remove_volume(context, volume).await?))
     }
 }
 

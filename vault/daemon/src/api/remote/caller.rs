@@ -133,7 +133,8 @@ impl RemoteCaller {
     }
 }
 
-/// Waits while a key's login is calling an OIDC provider, and then for its response to be delivered.
+/// Waits while a key's login is calling an OIDC provider, and then for its response to be
+/// delivered.
 async fn wait_for_provider(daemon: &Daemon, key: &KeyDigest) {
     let deadline = Instant::now() + PROVIDER_TIMEOUT;
     let mut grace = Duration::ZERO;

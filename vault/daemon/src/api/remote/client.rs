@@ -69,7 +69,7 @@ impl Client {
             let (leaf, intermediates) =
                 self.chain.split_first().ok_or(ClientRejection::Unreadable)?;
             let now = UnixTime::since_unix_epoch(Duration::from_secs(now_secs));
-            let verified = trust.verifier.verify_client_cert(leaf, intermediates, now);
+            let verified = trust.verify_client_cert(leaf, intermediates, now);
             verified.map_err(ClientRejection::Certificate)?;
             self.valid_until_secs = self.next_expiry_secs(now_secs);
         }

@@ -42,9 +42,7 @@ struct Ca {
 }
 
 /// The client verifier for the current CA file.
-pub(super) struct ClientTrust {
-    pub(super) verifier: Arc<dyn ClientCertVerifier>,
-}
+pub(super) type ClientTrust = dyn ClientCertVerifier;
 
 /// The TLS files as last read.
 pub(super) struct TlsReloader {
@@ -166,9 +164,7 @@ impl TlsReloader {
         self.checked_at_secs = now_secs;
         self.ca_expiry_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.expiry_secs);
         match ca {
-            Ok(Ca { verifier, .. }) => {
-                LoadedFiles { trust: Some(Arc::new(ClientTrust { verifier })), problem: pair.err() }
-            }
+            Ok(Ca { verifier, .. }) => LoadedFiles { trust: Some(verifier), problem: pair.err() },
             Err(error) => LoadedFiles { trust: None, problem: Some(error) },
         }
     }

@@ -93,7 +93,7 @@ impl AuditFetcher {
         let page = timeout(PAGE_TIMEOUT, self.fetch(node, request)).await;
         let mut page = page
             .map_err(|_| "the request timed out".to_owned())?
-            .map_err(|status| format_remote_error(&status))?;
+            .map_err(|status| peers::sanitize_line(status.message()))?;
         if !page.error.is_empty() {
             return Err(peers::sanitize_line(&page.error));
         }
@@ -131,9 +131,4 @@ impl AuditFetcher {
         let mut client = peers::audit_client(manager.dialer(), &target.node_id);
         Ok(client.read_audit(request).await?.into_inner())
     }
-}
-
-/// Formats another node's error as a single line.
-pub(super) fn format_remote_error(status: &Status) -> String {
-    peers::sanitize_line(status.message())
 }

@@ -339,8 +339,8 @@ async fn parse_filter(
     Ok(filter)
 }
 
-/// Resolves a `--call` filter to the numbers that the audit log stores. Some words stand for a group
-/// of related calls and of actions that the cluster takes by itself.
+/// Resolves a `--call` filter to the numbers that the audit log stores. Some words stand for a
+/// group of related calls and of actions that the cluster takes by itself.
 fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
     let numbers: Vec<u16> = match text {
         "certificate" => vec![

@@ -22,7 +22,6 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::nodes::format_remote_error;
 use crate::api::cluster::audit::check;
 use crate::api::convert::nanos;
 use crate::api::errors::invalid;
@@ -153,7 +152,7 @@ async fn verify_one(
         Err(status) => {
             let problem =
                 if status.code() == Code::DataLoss { "is damaged" } else { "was not checked" };
-            let cause = format_remote_error(&status);
+            let cause = peers::sanitize_line(status.message());
             response.problems.push(format!("the audit log of {name} {problem}: {cause}"));
             return response;
         }
@@ -264,7 +263,7 @@ async fn publish(manager: &Manager, node: &Node) -> Option<String> {
         let mut client = peers::audit_client(manager.dialer(), node.id.as_str());
         let response =
             timeout(PUBLISH_TIMEOUT, client.publish_audit(v1::PublishAuditRequest {})).await;
-        format_remote_error(&response.unwrap_or_else(|_| Err(timed_out())).err()?)
+        peers::sanitize_line(response.unwrap_or_else(|_| Err(timed_out())).err()?.message())
     };
     Some(format!("the checkpoint for {} is outdated or missing: {error}", node.hostname))
 }

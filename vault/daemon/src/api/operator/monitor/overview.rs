@@ -83,8 +83,8 @@ impl Watcher {
     }
 }
 
-/// Returns the IDs of the managers that do not respond. This also refreshes the cached reports, from
-/// which the status is derived.
+/// Returns the IDs of the managers that do not respond. This also refreshes the cached reports,
+/// from which the status is derived.
 async fn find_unresponsive_managers(manager: &Manager) -> Vec<String> {
     let reports = manager.reports().get_with_max_age(manager, CHECK_INTERVAL).await;
     let silent = reports.iter().filter(|(_, report)| **report == PeerReport::Silence);
