@@ -22,7 +22,7 @@ use coffer_proto::stored::{self, batch_step, login};
 
 pub(super) use requests::request_from;
 
-use super::common::{decode_sealed, encode_sealed};
+use super::common::{decode_sealed, encode_sealed, variant_from_number, variant_to_number};
 use super::{CodecError, required};
 pub(super) use trust::{decode_issuer, restore_session};
 
@@ -46,7 +46,6 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
 }
 
 pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
-    let to_strings = |names: &[IdentityName]| names.iter().map(ToString::to_string).collect();
     let step = match step {
         PolicyChange::Grant(binding) => Stored::Grant(encode_binding(binding)),
         PolicyChange::Revoke(binding) => Stored::Revoke(encode_binding(binding)),
@@ -65,8 +64,8 @@ pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
         }),
         PolicyChange::Group { name, add, remove } => Stored::Group(stored::GroupChange {
             name: name.to_string(),
-            add: to_strings(add),
-            remove: to_strings(remove),
+            add: add.iter().map(ToString::to_string).collect(),
+            remove: remove.iter().map(ToString::to_string).collect(),
         }),
         PolicyChange::Remove(name) => Stored::Remove(name.to_string()),
         PolicyChange::Request(step) => Stored::Request(requests::encode_step(step)),
@@ -99,16 +98,13 @@ pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
 }
 
 pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, CodecError> {
-    let code = |code: Option<Vec<u8>>| {
-        code.map(|code| decode_digest_bytes(&code).map(CodeDigest)).transpose()
-    };
     Ok(match step.step.ok_or(CodecError::UnknownAction)? {
         Stored::Grant(binding) => PolicyChange::Grant(decode_binding(binding)?),
         Stored::Revoke(binding) => PolicyChange::Revoke(decode_binding(binding)?),
         Stored::Identity(change) => PolicyChange::Identity(Box::new(IdentityChange {
             name: decode_identity_name(&change.name)?,
             id: ObjectId::parse(&change.id)?,
-            invite: code(change.invite)?,
+            invite: change.invite.as_deref().map(decode_code).transpose()?,
             grant: change.grant.map(decode_binding).transpose()?,
             is_suspended: change.is_suspended,
             until: change.until.map(decode_expiry),
@@ -116,10 +112,7 @@ pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, Code
             remove_login: change.remove_login.map(decode_login).transpose()?,
             keeps_acme_keys: change.keeps_acme_keys,
             add_token: change.add_token.map(trust::decode_token).transpose()?,
-            remove_token: change
-                .remove_token
-                .map(|token| decode_digest_bytes(&token).map(TokenDigest))
-                .transpose()?,
+            remove_token: change.remove_token.as_deref().map(decode_token_digest).transpose()?,
         })),
         Stored::Group(change) => PolicyChange::Group {
             name: decode_identity_name(&change.name)?,
@@ -135,13 +128,13 @@ pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, Code
         Stored::Login(login) => PolicyChange::Login {
             session: decode_key(&login.session)?,
             by: Fingerprint(decode_digest_bytes(&login.by)?),
-            code: code(login.code)?,
+            code: login.code.as_deref().map(decode_code).transpose()?,
         },
         Stored::CreateSession(child) => PolicyChange::Session(leases::decode_child(&child)?),
         Stored::RenewSession(renewal) => PolicyChange::Session(leases::decode_renewal(&renewal)?),
-        Stored::RemoveToken(token) => PolicyChange::Session(SessionChange::RemoveToken(
-            TokenDigest(decode_digest_bytes(&token)?),
-        )),
+        Stored::RemoveToken(token) => {
+            PolicyChange::Session(SessionChange::RemoveToken(decode_token_digest(&token)?))
+        }
         Stored::Logout(key) => PolicyChange::Logout(decode_key(&key)?),
         Stored::SetIssuer(issuer) => PolicyChange::SetIssuer(decode_issuer(&issuer)?),
         Stored::RemoveIssuer(removal) => PolicyChange::RemoveIssuer {
@@ -151,7 +144,7 @@ pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, Code
         Stored::JwtLogin(entry) => PolicyChange::JwtLogin(Box::new(trust::decode_entry(entry)?)),
         Stored::TokenLogin(login) => PolicyChange::TokenLogin {
             session: decode_key(&login.session)?,
-            token: TokenDigest(decode_digest_bytes(&login.token)?),
+            token: decode_token_digest(&login.token)?,
             from: login.from.parse().map_err(|_| CodecError::Range { field: "address" })?,
             is_extensible: login.is_extensible,
         },
@@ -245,7 +238,7 @@ pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, Co
 }
 
 fn decode_invitation(invitation: stored::Invitation) -> Result<Invitation, CodecError> {
-    let code = CodeDigest(decode_digest_bytes(&invitation.code)?);
+    let code = decode_code(&invitation.code)?;
     Ok(Invitation { code, until: Timestamp::from_nanos(invitation.until) })
 }
 
@@ -261,18 +254,16 @@ fn encode_session(identity: &Identity, session: &Session) -> stored::Session {
         ..stored::Session::default()
     };
 
-    let to_index =
-        |position: Option<usize>| position.and_then(|position| u32::try_from(position).ok());
     match &session.origin {
         SessionOrigin::SshKey(key) => stored.by = key.0.to_vec(),
         SessionOrigin::Jwt(jwt) => {
-            let is_origin =
-                |login: &Login| matches!(login, Login::Jwt(candidate) if candidate == jwt);
-            stored.jwt = to_index(identity.logins.iter().position(is_origin));
+            let mut logins = identity.logins.iter();
+            let index = logins.position(|login| matches!(login, Login::Jwt(other) if other == jwt));
+            stored.jwt = index.map(saturate);
         }
-        SessionOrigin::Token(token_digest) => {
-            stored.token =
-                to_index(identity.tokens.iter().position(|token| token.digest == *token_digest));
+        SessionOrigin::Token(digest) => {
+            let index = identity.tokens.iter().position(|token| token.digest == *digest);
+            stored.token = index.map(saturate);
         }
     }
     stored
@@ -357,17 +348,12 @@ const REFUSALS: [(RefusalKind, u32); 8] = [
 ];
 
 pub(super) fn encode_refusal(refusal: &AccessRefusal) -> stored::AccessRefusal {
-    let row = REFUSALS.into_iter().find(|(kind, _)| *kind == refusal.kind);
-    stored::AccessRefusal {
-        kind: row.expect("every kind has a number").1,
-        text: refusal.text.clone(),
-    }
+    let kind = variant_to_number(&REFUSALS, refusal.kind);
+    stored::AccessRefusal { kind, text: refusal.text.clone() }
 }
 
 pub(super) fn decode_refusal(refusal: stored::AccessRefusal) -> Result<AccessRefusal, CodecError> {
-    let row = REFUSALS.into_iter().find(|(_, number)| *number == refusal.kind);
-    row.map(|(kind, _)| kind.with_message(refusal.text))
-        .ok_or(CodecError::Range { field: "refusal" })
+    Ok(variant_from_number("refusal", &REFUSALS, refusal.kind)?.with_message(refusal.text))
 }
 
 pub(super) fn decode_identity_name(name: &str) -> Result<IdentityName, CodecError> {
@@ -390,6 +376,14 @@ pub(super) fn decode_identity_names<T: FromIterator<IdentityName>>(
 
 pub(super) fn decode_key(bytes: &[u8]) -> Result<KeyDigest, CodecError> {
     decode_digest_bytes(bytes).map(KeyDigest::from_bytes)
+}
+
+fn decode_code(bytes: &[u8]) -> Result<CodeDigest, CodecError> {
+    decode_digest_bytes(bytes).map(CodeDigest)
+}
+
+fn decode_token_digest(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
+    decode_digest_bytes(bytes).map(TokenDigest)
 }
 
 fn decode_digest_bytes(bytes: &[u8]) -> Result<[u8; 32], CodecError> {

@@ -16,7 +16,7 @@ use coffer_proto::stored::acme_action::Action as Stored;
 use coffer_proto::stored::acme_change::Step;
 use coffer_proto::stored::acme_part::Part;
 
-use super::common::{decode_sealed, encode_sealed};
+use super::common::{decode_sealed, encode_sealed, parse_all};
 use super::workload::{
     decode_record, decode_serial, encode_record, encode_serial, require_in_range,
 };
@@ -74,19 +74,19 @@ pub(super) fn decode_action(action: stored::AcmeAction) -> Result<AcmeAction, Co
 }
 
 fn encode_step(step: &ClientStep) -> Step {
-    let account = stored::AcmeAccount::default();
     match step {
         ClientStep::Register { external_key, key, contacts } => {
             Step::Register(stored::AcmeAccount {
                 external_key: external_key.to_string(),
                 key: Some(encode_public(key)),
                 contacts: contacts.clone(),
-                ..account
+                ..Default::default()
             })
         }
-        ClientStep::SetContacts(contacts) => {
-            Step::SetContacts(stored::AcmeAccount { contacts: contacts.clone(), ..account })
-        }
+        ClientStep::SetContacts(contacts) => Step::SetContacts(stored::AcmeAccount {
+            contacts: contacts.clone(),
+            ..Default::default()
+        }),
         ClientStep::Deactivate => Step::Deactivate(stored::Blank {}),
         ClientStep::ChangeKey(key) => Step::ChangeKey(encode_public(key)),
         ClientStep::Order(id, contents) => Step::Order(encode_contents(*id, contents)),
@@ -131,9 +131,10 @@ fn decode_step(step: Step) -> Result<ClientStep, CodecError> {
 /// Returns the snapshot records. Each object follows the one whose quota it counts against.
 pub(super) fn snapshot_parts(acme: &Acme) -> impl Iterator<Item = stored::AcmePart> {
     let salt = acme.salt.iter().map(|salt| Part::Salt(salt.to_string()));
-    let spent_nonces = |id| acme.spent.get(id).map_or(&[][..], |spent| &spent.0);
-    let keys =
-        acme.keys_after(None).map(move |key| Part::Key(encode_key(key, spent_nonces(&key.id))));
+    let keys = acme.keys_after(None).map(|key| match acme.spent.get(&key.id) {
+        Some(spent) => Part::Key(encode_key(key, &spent.0)),
+        None => Part::Key(encode_key(key, &[])),
+    });
 
     let accounts = acme.accounts().map(|account| {
         Part::Account(stored::AcmeAccount {
@@ -159,6 +160,7 @@ pub(super) fn snapshot_parts(acme: &Acme) -> impl Iterator<Item = stored::AcmePa
     salt.chain(keys).chain(accounts).chain(orders).map(|part| stored::AcmePart { part: Some(part) })
 }
 
+/// Adds one part of a snapshot to `acme`.
 pub(super) fn restore(part: stored::AcmePart, acme: &mut Acme) -> Result<(), CodecError> {
     match part.part.ok_or(CodecError::UnknownAction)? {
         Part::Salt(salt) => acme.salt = Some(ObjectId::parse(&salt)?),
@@ -217,32 +219,24 @@ fn encode_key(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
 }
 
 fn decode_key(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
-    let name = key.creator.as_deref().map(access::decode_identity_name).transpose()?;
-    let id = key.creator_id.as_deref().map(ObjectId::parse).transpose()?;
+    let creator_name = key.creator.as_deref().map(access::decode_identity_name).transpose()?;
+    let creator_id = key.creator_id.as_deref().map(ObjectId::parse).transpose()?;
     Ok(ExternalKey {
         id: ObjectId::parse(&key.id)?,
         spec: KeySpec {
             profile: key.profile,
             service: key.service,
-            dns: require_in_range(
-                "dns",
-                key.dns.iter().map(|text| DnsPattern::parse(text).ok()).collect(),
-            )?,
-            networks: require_in_range(
-                "ip",
-                key.ip.iter().map(|text| Network::parse(text).ok()).collect(),
-            )?,
+            dns: parse_all("dns", &key.dns, DnsPattern::parse)?,
+            networks: parse_all("ip", &key.ip, Network::parse)?,
             uses_max: key.uses_max,
         },
-        creator: name
-            .map(|name| required("creator", id).map(|id| Creator { name, id }))
-            .transpose()?,
+        creator: match creator_name {
+            Some(name) => Some(Creator { name, id: required("creator", creator_id)? }),
+            None => None,
+        },
         origin: KeyOrigin {
             credential: key.credential.map(access::authors::decode_credential).transpose()?,
-            from: require_in_range(
-                "from",
-                key.from.iter().map(|text| Network::parse(text).ok()).collect(),
-            )?,
+            from: parse_all("from", &key.from, Network::parse)?,
             authors: access::decode_identity_names(&key.authors)?,
             team: key.team.as_deref().map(access::decode_names).transpose()?,
         },

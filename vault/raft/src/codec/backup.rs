@@ -7,6 +7,7 @@ use coffer_core::id::NodeId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
+use coffer_proto::stored::report_backup::Outcome;
 
 use super::CodecError;
 
@@ -85,22 +86,16 @@ pub(super) fn encode_step(step: &BackupChange) -> Stored {
         }),
         BackupChange::Request(node) => Stored::RequestBackup(node.to_string()),
         BackupChange::Report(pending, outcome) => {
-            use stored::report_backup::Outcome;
             let outcome = match outcome {
-                Ok((index, bytes)) => {
-                    let index = *index;
-                    let bytes = *bytes;
-                    Outcome::Completed(stored::CompletedBackup {
-                        index,
-                        bytes,
-                        ..Default::default()
-                    })
-                }
+                &Ok((index, bytes)) => Outcome::Completed(stored::CompletedBackup {
+                    index,
+                    bytes,
+                    ..Default::default()
+                }),
                 Err(reason) => Outcome::Failed(reason.clone()),
             };
             let pending = Some(encode_pending(*pending));
-            let outcome = Some(outcome);
-            Stored::ReportBackup(stored::ReportBackup { pending, outcome })
+            Stored::ReportBackup(stored::ReportBackup { pending, outcome: Some(outcome) })
         }
     }
 }
@@ -114,7 +109,6 @@ pub(super) fn decode_request(node: &str) -> Result<BackupChange, CodecError> {
 }
 
 pub(crate) fn decode_report(report: stored::ReportBackup) -> Result<BackupChange, CodecError> {
-    use stored::report_backup::Outcome;
     let pending = report.pending.ok_or(CodecError::Missing { field: "backup request" })?;
     let outcome = match report.outcome {
         Some(Outcome::Completed(completed)) => Ok((completed.index, completed.bytes)),

@@ -28,7 +28,7 @@ use prost::Message as _;
 
 use super::common::{
     decode_class, decode_role, decode_sealed, decode_state, decode_status, decode_versions,
-    encode_class, encode_sealed, encode_status, encode_versions,
+    encode_class, encode_labels, encode_sealed, encode_status, encode_versions, non_empty,
 };
 use super::new_value::{
     decode_new_object, decode_new_version, encode_new_object, encode_new_version,
@@ -71,33 +71,20 @@ fn encode_actor(actor: &Actor) -> stored::Actor {
 }
 
 fn decode_actor(actor: stored::Actor) -> Result<Actor, CodecError> {
-    let stored::Actor {
-        uid,
-        pid,
-        call,
-        node,
-        caller,
-        client,
-        serial,
-        key,
-        address,
-        balancer,
-        note,
-        login_user,
-    } = actor;
-    let is_remote = !client.is_empty() || !serial.is_empty();
+    // A client certificate may have an empty name.
+    let has_certificate = !actor.client.is_empty() || !actor.serial.is_empty();
     Ok(Actor {
-        uid,
-        pid,
-        call: call.try_into().map_err(|_| CodecError::Range { field: "call" })?,
-        node: (!node.is_empty()).then(|| NodeId::parse(&node)).transpose()?,
-        caller: decode_caller(caller),
-        client: is_remote.then(|| Arc::new(ClientName::new(&client, &serial))),
-        key: (!key.is_empty()).then(|| access::decode_key(&key)).transpose()?,
-        address: address.parse().ok(),
-        balancer: balancer.parse().ok(),
-        note: Note::new(&note),
-        login_user: (!login_user.is_empty()).then(|| Note::new(&login_user).as_str().into()),
+        uid: actor.uid,
+        pid: actor.pid,
+        call: actor.call.try_into().map_err(|_| CodecError::Range { field: "call" })?,
+        node: non_empty(&actor.node).map(NodeId::parse).transpose()?,
+        caller: decode_caller(actor.caller),
+        client: has_certificate.then(|| Arc::new(ClientName::new(&actor.client, &actor.serial))),
+        key: if actor.key.is_empty() { None } else { Some(access::decode_key(&actor.key)?) },
+        address: actor.address.parse().ok(),
+        balancer: actor.balancer.parse().ok(),
+        note: Note::new(&actor.note),
+        login_user: non_empty(&actor.login_user).map(|user| Note::new(user).as_str().into()),
     })
 }
 
@@ -289,6 +276,7 @@ fn encode_cluster_action(action: &ClusterAction) -> Stored {
             Stored::Tick(stored::Tick { lead_ns: *lead_ns, compares_states: *compares_states })
         }
         ClusterAction::Time(TimeChange::SetBack(to)) => Stored::SetTimeBack(to.nanos()),
+        ClusterAction::Time(TimeChange::EndHold) => Stored::EndHold(true),
         ClusterAction::Restore(RestoreChange::ConfirmNodes) => Stored::ConfirmRestoredNodes(true),
         ClusterAction::Restore(RestoreChange::AcceptVersions) => {
             Stored::AcceptRestoredVersions(true)
@@ -296,7 +284,6 @@ fn encode_cluster_action(action: &ClusterAction) -> Stored {
         ClusterAction::Restore(RestoreChange::ReportSecondClaim(id)) => {
             Stored::ReportSecondClaim(id.to_string())
         }
-        ClusterAction::Time(TimeChange::EndHold) => Stored::EndHold(true),
     }
 }
 
@@ -391,12 +378,7 @@ pub(crate) fn from_stored(
 
 fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError> {
     Ok(match action {
-        Stored::CreateCluster(initial) => {
-            Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
-                cluster: decode_cluster(required("cluster", initial.cluster)?)?,
-                node: required_node(initial.node)?,
-            })))
-        }
+        // Secrets and configs
         Stored::Create(creation) => Action::Secret(SecretAction::Create(
             decode_class(creation.class)?,
             decode_all(creation.values, decode_new_object)?,
@@ -414,8 +396,6 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
             decode_class(rotation.class)?,
             decode_all(rotation.versions, decode_new_version)?,
         )),
-        Stored::Acme(action) => Action::Acme(acme::decode_action(action)?),
-        Stored::Cert(action) => Action::Cert(workload::decode_action(action)?),
         Stored::Rotation(action) => Action::Secret(rotation::decode_action(action)?),
         Stored::ConsulKey(action) => Action::Secret(consul_kv::decode_action(action)?),
         Stored::Kv(action) => Action::Secret(SecretAction::Kv(kv::decode_action(action)?)),
@@ -429,6 +409,9 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
             decode_class(update.class)?,
             decode_update(update)?,
         )),
+        Stored::Read(versions) => Action::Secret(SecretAction::Read(decode_versions(versions)?)),
+
+        // Services, tasks and volumes
         Stored::CreateService(service) => service::decode_create(service)?,
         Stored::UpdateService(update) => {
             Action::Service(ServiceAction::Update(service::decode_update(update)?))
@@ -449,11 +432,6 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::EvictVolume(stored::Eviction { volume, node }) => {
             Action::Service(ServiceAction::Evict(ServiceId::parse(&volume)?, NodeId::parse(&node)?))
         }
-        Stored::ConfirmRestoredNodes(_) => RestoreChange::ConfirmNodes.into(),
-        Stored::AcceptRestoredVersions(_) => RestoreChange::AcceptVersions.into(),
-        Stored::ReportSecondClaim(id) => {
-            RestoreChange::ReportSecondClaim(NodeId::parse(&id)?).into()
-        }
         Stored::ReportHolders(batch) => Action::Service(ServiceAction::ReportHolders(decode_all(
             batch.reports,
             delivery::decode_node_report,
@@ -464,16 +442,8 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::SkipFailing(id) => {
             Action::Service(ServiceAction::SkipFailing(ServiceId::parse(&id)?))
         }
-        Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),
-        Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(decode_use_key(key)?)),
-        Stored::DropEpochsBefore(epoch) => Action::Keys(KeysAction::DropEpochsBefore(Epoch(epoch))),
-        Stored::Reseal(reseal) => {
-            Action::Keys(KeysAction::Reseal(decode_all(reseal.values, decode_resealed)?))
-        }
-        Stored::RaiseLevel(raise) => {
-            let level = decode_level(raise.level, &raise.version, supported)?;
-            Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: raise.version }))
-        }
+
+        // Nodes
         Stored::AdmitNode(node) => Action::Node(NodeAction::Admit(Box::new(decode_node(node)?))),
         Stored::RenewNode(renewal) => node::decode_renewal(renewal)?,
         Stored::RetireOldKeys(proven) => node::decode_proven(&proven)?,
@@ -492,11 +462,40 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::RemoveNode(removal) => {
             Action::Node(NodeAction::Remove(NodeId::parse(&removal.id)?, removal.force))
         }
-        Stored::ForceNewCluster(id) => {
-            Action::Cluster(ClusterAction::ForceNewCluster(NodeId::parse(&id)?))
-        }
         Stored::ReportNodes(reports) => {
             Action::Node(NodeAction::Report(decode_all(reports.nodes, node::decode_report)?))
+        }
+
+        // Data keys and unlock keys
+        Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),
+        Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(decode_use_key(key)?)),
+        Stored::DropEpochsBefore(epoch) => Action::Keys(KeysAction::DropEpochsBefore(Epoch(epoch))),
+        Stored::Reseal(reseal) => {
+            Action::Keys(KeysAction::Reseal(decode_all(reseal.values, decode_resealed)?))
+        }
+        Stored::SetAutolock(change) => {
+            Action::Keys(KeysAction::SetAutolock(decode_autolock(change)?))
+        }
+        Stored::RotateUnlockKey(key) => {
+            Action::Keys(KeysAction::RotateUnlockKey(decode_sealed(Some(key))?))
+        }
+        Stored::ActivateUnlockKey(key) => {
+            Action::Keys(KeysAction::ActivateUnlockKey(decode_unlock_key(key)?))
+        }
+
+        // The cluster
+        Stored::CreateCluster(initial) => {
+            Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
+                cluster: decode_cluster(required("cluster", initial.cluster)?)?,
+                node: required_node(initial.node)?,
+            })))
+        }
+        Stored::RaiseLevel(raise) => {
+            let level = decode_level(raise.level, &raise.version, supported)?;
+            Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: raise.version }))
+        }
+        Stored::ForceNewCluster(id) => {
+            Action::Cluster(ClusterAction::ForceNewCluster(NodeId::parse(&id)?))
         }
         Stored::RotateToken(rotation) => Action::Cluster(ClusterAction::RotateToken(
             decode_role(rotation.role)?,
@@ -508,20 +507,9 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::RevokeToken(id) => {
             Action::Cluster(ClusterAction::RevokeToken(TokenId::parse(&id)?))
         }
-        Stored::SetAutolock(change) => {
-            Action::Keys(KeysAction::SetAutolock(decode_autolock(change)?))
-        }
-        Stored::RotateUnlockKey(key) => {
-            Action::Keys(KeysAction::RotateUnlockKey(decode_sealed(Some(key))?))
-        }
-        Stored::ActivateUnlockKey(key) => {
-            Action::Keys(KeysAction::ActivateUnlockKey(decode_unlock_key(key)?))
-        }
         Stored::Configure(change) => {
             Action::Cluster(ClusterAction::Configure(super::settings::decode_change(change)?))
         }
-        Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(decode_sealed(Some(key))?)),
-        Stored::PublishAudit(heads) => Action::Audit(audit::decode_publish(heads)?),
         Stored::SetBackups(change) => {
             Action::Cluster(ClusterAction::Backup(backup::decode_set(change)?))
         }
@@ -532,21 +520,31 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
             Action::Cluster(ClusterAction::Backup(backup::decode_report(report)?))
         }
         Stored::Root(step) => Action::Cluster(ClusterAction::Root(root::decode_step(step)?)),
-        Stored::Case(action) => Action::Case(super::exposure::decode_action(action)?),
-        Stored::Access(step) => Action::Access(access::decode_step(step)?),
+        Stored::SetApiRoot(change) => Action::Cluster(ClusterAction::SetApiRoot(
+            access::decode_api_root(change.root)?,
+            change.replaces,
+        )),
+        Stored::Webhook(change) => {
+            Action::Cluster(ClusterAction::Webhook(webhook::decode_change(change)?))
+        }
         Stored::Tick(stored::Tick { lead_ns, compares_states }) => {
             TimeChange::Tick { lead_ns, compares_states }.into()
         }
         Stored::SetTimeBack(to) => TimeChange::SetBack(Timestamp::from_nanos(to)).into(),
         Stored::EndHold(_) => TimeChange::EndHold.into(),
-        Stored::Webhook(change) => {
-            Action::Cluster(ClusterAction::Webhook(webhook::decode_change(change)?))
+        Stored::ConfirmRestoredNodes(_) => RestoreChange::ConfirmNodes.into(),
+        Stored::AcceptRestoredVersions(_) => RestoreChange::AcceptVersions.into(),
+        Stored::ReportSecondClaim(id) => {
+            RestoreChange::ReportSecondClaim(NodeId::parse(&id)?).into()
         }
-        Stored::SetApiRoot(change) => Action::Cluster(ClusterAction::SetApiRoot(
-            access::decode_api_root(change.root)?,
-            change.replaces,
-        )),
-        Stored::Read(versions) => Action::Secret(SecretAction::Read(decode_versions(versions)?)),
+
+        // Certificates, cases, auditing and access
+        Stored::Cert(action) => Action::Cert(workload::decode_action(action)?),
+        Stored::Acme(action) => Action::Acme(acme::decode_action(action)?),
+        Stored::Case(action) => Action::Case(super::exposure::decode_action(action)?),
+        Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(decode_sealed(Some(key))?)),
+        Stored::PublishAudit(heads) => Action::Audit(audit::decode_publish(heads)?),
+        Stored::Access(step) => Action::Access(access::decode_step(step)?),
     })
 }
 
@@ -573,10 +571,7 @@ fn encode_update(class: Class, update: &UpdateObject) -> stored::Update {
         class: encode_class(class),
         id: update.id.to_string(),
         expected: update.expected,
-        labels: update
-            .labels
-            .as_ref()
-            .map(|labels| stored::Labels { labels: labels.as_map().clone() }),
+        labels: update.labels.as_ref().map(encode_labels),
         limit: update.limit.map(VersionLimit::versions),
         expiry: super::new_value::encode_expiry(update.expiry),
     }

@@ -4,14 +4,58 @@ use std::sync::Arc;
 
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::{Epoch, Sealed};
-use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
+use coffer_core::labels::Labels;
+use coffer_core::node::{KeyPin, Role};
 use coffer_core::secret::{Class, Meta};
 use coffer_core::service::task::{TaskState, TaskStatus};
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use prost::bytes::Bytes;
 
+use super::command::decode_all;
 use super::{CodecError, required};
+
+/// Looks up the on-disk number of a variant.
+pub(super) fn variant_to_number<T: Copy + PartialEq>(table: &[(T, u32)], variant: T) -> u32 {
+    let row = table.iter().find(|(candidate, _)| *candidate == variant);
+    row.expect("every variant has a number").1
+}
+
+pub(super) fn variant_from_number<T: Copy>(
+    field: &'static str,
+    table: &[(T, u32)],
+    number: u32,
+) -> Result<T, CodecError> {
+    let row = table.iter().find(|(_, candidate)| *candidate == number);
+    row.map(|(variant, _)| *variant).ok_or(CodecError::Range { field })
+}
+
+/// Parses every text of a repeated field. An error names the field, but not the text.
+pub(super) fn parse_all<T, E, C: FromIterator<T>>(
+    field: &'static str,
+    texts: &[String],
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<C, CodecError> {
+    texts.iter().map(|text| parse(text).map_err(|_| CodecError::Range { field })).collect()
+}
+
+/// Parses an optional field. An error names the field, but not the text.
+pub(super) fn parse_optional<T, E>(
+    field: &'static str,
+    text: Option<&str>,
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<Option<T>, CodecError> {
+    text.map(parse).transpose().map_err(|_| CodecError::Range { field })
+}
+
+/// Returns `None` for an empty string, which is how protobuf stores an absent one.
+pub(super) fn non_empty(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+pub(super) fn encode_labels(labels: &Labels) -> stored::Labels {
+    stored::Labels { labels: labels.as_map().clone() }
+}
 
 pub(super) fn encode_meta(meta: Meta) -> stored::Meta {
     stored::Meta {
@@ -83,9 +127,7 @@ pub(super) fn decode_status(status: stored::TaskStatus) -> Result<TaskStatus, Co
 }
 
 pub(super) fn decode_pin(bytes: &[u8]) -> Result<KeyPin, CodecError> {
-    let digest: [u8; KEY_DIGEST_BYTES] =
-        bytes.try_into().map_err(|_| CodecError::Range { field: "pin" })?;
-    Ok(KeyPin(digest))
+    bytes.try_into().map(KeyPin).map_err(|_| CodecError::Range { field: "pin" })
 }
 
 pub(crate) fn encode_role(role: Role) -> u32 {
@@ -120,9 +162,5 @@ pub(super) fn encode_versions(versions: &[(ObjectId, u32)]) -> stored::Rotated {
 pub(super) fn decode_versions(
     rotated: stored::Rotated,
 ) -> Result<Vec<(ObjectId, u32)>, CodecError> {
-    rotated
-        .versions
-        .into_iter()
-        .map(|version| Ok((ObjectId::parse(&version.id)?, version.number)))
-        .collect()
+    decode_all(rotated.versions, |version| Ok((ObjectId::parse(&version.id)?, version.number)))
 }

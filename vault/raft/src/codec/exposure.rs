@@ -18,26 +18,34 @@ use super::access::{decode_identity_name as decode_name, decode_names};
 use super::command::decode_all;
 use super::{CodecError, required};
 
+/// Returns the history of access and the cases as parts of a snapshot.
 pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored::ExposurePart> {
-    let Exposure {
-        links,
-        sightings,
-        removed_nodes,
-        join_tokens,
-        gap,
-        replaced_keys,
-        cases,
-        last_case,
-        frozen,
-    } = exposure;
+    // Each case is followed by its items, which do not name it.
+    let cases = exposure.cases.values().flat_map(|case| {
+        let items =
+            case.items.values().map(|item| stored::CaseItems { items: vec![encode_item(item)] });
+        [Part::Case(encode_case(case))].into_iter().chain(items.map(Part::Items))
+    });
+    // This must follow the cases, because restoring a case overwrites `last_case`.
+    let last_case = (exposure.last_case > 0).then_some(Part::LastCase(exposure.last_case));
+    let frozen =
+        exposure.frozen.iter().map(|(id, freeze)| Part::Freeze(encode_freeze(*id, freeze)));
 
+    let parts = history_parts(exposure).chain(cases).chain(last_case).chain(frozen);
+    parts.map(|part| stored::ExposurePart { part: Some(part) })
+}
+
+fn history_parts(exposure: &Exposure) -> impl Iterator<Item = Part> {
+    let Exposure { links, sightings, removed_nodes, join_tokens, gap, replaced_keys, .. } =
+        exposure;
+
+    // An open link is not in any team's ledger yet.
     let open =
         links.open.iter().map(|(link, span)| Part::OpenLink(encode_link("", link, &[*span])));
     let ledgers = links.ledgers.iter().flat_map(|(team, ledger)| {
-        let exact =
-            ledger.exact.iter().map(|(link, spans)| encode_link(team.as_str(), link, spans));
-        let merged =
-            ledger.merged.iter().map(|(link, span)| encode_link(team.as_str(), link, &[*span]));
+        let team = team.as_str();
+        let exact = ledger.exact.iter().map(|(link, spans)| encode_link(team, link, spans));
+        let merged = ledger.merged.iter().map(|(link, span)| encode_link(team, link, &[*span]));
         exact.map(Part::ExactLink).chain(merged.map(Part::MergedLink))
     });
 
@@ -47,15 +55,13 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
     });
 
     let nodes = removed_nodes.iter().map(|(id, node)| {
-        let RemovedNode { hostname, at, is_suspect } = node.clone();
         Part::RemovedNode(stored::FormerNode {
             id: id.to_string(),
-            hostname,
-            at: at.nanos(),
-            is_suspect,
+            hostname: node.hostname.clone(),
+            at: node.at.nanos(),
+            is_suspect: node.is_suspect,
         })
     });
-
     let joins = join_tokens.iter().flat_map(|(node, tokens)| {
         tokens.iter().map(|token| {
             let token = token.map(|id| id.to_string());
@@ -71,23 +77,10 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
         Part::ReplacedKey(stored::ReplacedKey { key: key.to_string(), at: at.nanos() })
     });
 
-    let cases = cases.values().flat_map(|case| {
-        let items =
-            case.items.values().map(|item| stored::CaseItems { items: vec![encode_item(item)] });
-        [Part::Case(encode_case(case))].into_iter().chain(items.map(Part::Items))
-    });
-    let frozen = frozen.iter().map(|(id, freeze)| Part::Freeze(encode_freeze(*id, freeze)));
-    let last_case = (*last_case > 0).then_some(Part::LastCase(*last_case));
-
-    let history = open.chain(ledgers).chain(sightings).chain(nodes).chain(gap).chain(keys);
-    history
-        .chain(joins)
-        .chain(cases)
-        .chain(last_case)
-        .chain(frozen)
-        .map(|part| stored::ExposurePart { part: Some(part) })
+    open.chain(ledgers).chain(sightings).chain(nodes).chain(gap).chain(keys).chain(joins)
 }
 
+/// Adds one part of a snapshot to `exposure`.
 pub(super) fn restore(
     part: stored::ExposurePart,
     exposure: &mut Exposure,
@@ -108,10 +101,8 @@ pub(super) fn restore(
             ledger.merged.insert(link, required("span", spans.pop())?);
         }
         Part::Sightings(stored::Sightings { fingerprint, sightings }) => {
-            exposure
-                .sightings
-                .past
-                .insert(Fingerprint(fingerprint), decode_all(sightings, decode_sighting)?);
+            let sightings = decode_all(sightings, decode_sighting)?;
+            exposure.sightings.past.insert(Fingerprint(fingerprint), sightings);
         }
         Part::RemovedNode(stored::FormerNode { id, hostname, at, is_suspect }) => {
             let node = RemovedNode { hostname, at: Timestamp::from_nanos(at), is_suspect };
@@ -123,16 +114,15 @@ pub(super) fn restore(
         }
         Part::Gap(gap) => {
             let span = decode_span(required("span", gap.span)?);
-            exposure.gap = Some(Arc::new(RestoreGap {
-                span,
-                acceptance: gap.acceptance.map(decode_signature),
-            }));
+            let acceptance = gap.acceptance.map(decode_signature);
+            exposure.gap = Some(Arc::new(RestoreGap { span, acceptance }));
         }
         Part::ReplacedKey(stored::ReplacedKey { key, at }) => {
             let key = required("key", ClusterKey::parse(&key).ok())?;
             exposure.replaced_keys.insert(key, Timestamp::from_nanos(at));
         }
         Part::Case(case) => {
+            // Until `Part::LastCase` arrives, this tells which case the next items belong to.
             exposure.last_case = case.number;
             exposure.cases.insert(case.number, decode_case(case)?);
         }
@@ -143,18 +133,9 @@ pub(super) fn restore(
             }
         }
         Part::LastCase(number) => exposure.last_case = number,
-        Part::Freeze(stored::Freeze { service, cases, versions }) => {
-            let versions = decode_all(versions, |version| {
-                Ok((
-                    (ObjectId::parse(&version.secret)?, VersionRef::parse(&version.granted)?),
-                    version.number,
-                ))
-            })?;
-            let freeze = Freeze {
-                cases: cases.into_iter().collect(),
-                versions: versions.into_iter().collect(),
-            };
-            exposure.frozen.insert(ServiceId::parse(&service)?, Arc::new(freeze));
+        Part::Freeze(freeze) => {
+            let decoded = decode_freeze(&freeze)?;
+            exposure.frozen.insert(ServiceId::parse(&freeze.service)?, Arc::new(decoded));
         }
     }
     Ok(())
@@ -162,6 +143,7 @@ pub(super) fn restore(
 
 pub(super) fn encode_action(action: &CaseAction) -> stored::CaseAction {
     use case_action::Action;
+    // Cases are numbered from 1. An action that is not about an existing case stores 0.
     let (case, action) = match action.clone() {
         CaseAction::Open { subject, since, note } => {
             let subject = Some(encode_subject(&subject));
@@ -234,6 +216,7 @@ pub(super) fn decode_fingerprints(
 fn encode_link(team: &str, (from, target): &Link, spans: &[Span]) -> stored::Link {
     let (target, detail) = match target {
         Target::Gift(holder, gift) => {
+            // A gift is stored as a link to what was given, with the holder added.
             let link = encode_link(team, &(from.clone(), Target::clone(gift)), spans);
             return stored::Link { gift_holder: Some(holder.to_string()), ..link };
         }
@@ -344,6 +327,15 @@ fn encode_freeze(service: ServiceId, freeze: &Freeze) -> stored::Freeze {
     }
 }
 
+fn decode_freeze(stored: &stored::Freeze) -> Result<Freeze, CodecError> {
+    let versions = stored.versions.iter().map(|version| {
+        let grant = (ObjectId::parse(&version.secret)?, VersionRef::parse(&version.granted)?);
+        Ok((grant, version.number))
+    });
+    let versions = versions.collect::<Result<_, CodecError>>()?;
+    Ok(Freeze { cases: stored.cases.iter().copied().collect(), versions })
+}
+
 fn encode_signature(signature: &Signature) -> stored::CaseSignature {
     let Signature { by, at, note } = signature.clone();
     stored::CaseSignature { by, at: at.nanos(), note }
@@ -411,17 +403,13 @@ fn decode_case(case: stored::Case) -> Result<Case, CodecError> {
 }
 
 fn encode_item(item: &Item) -> stored::CaseItem {
+    let mentions = item.reason.mentions.iter();
     stored::CaseItem {
         key: item.key.to_string(),
         kind: item.kind.to_string(),
         scope: item.scope.to_string(),
         reason: item.reason.text.clone(),
-        mentions: item
-            .reason
-            .mentions
-            .iter()
-            .map(|(kind, name)| format!("{kind} {name}"))
-            .collect(),
+        mentions: mentions.map(|(kind, name)| format!("{kind} {name}")).collect(),
         is_gap: item.reason.is_gap,
         is_unsure: item.reason.is_unsure,
         versions: item.versions.clone(),

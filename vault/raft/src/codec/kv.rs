@@ -17,87 +17,62 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::kv_action::Action as Stored;
 
-use super::common::{decode_sealed, encode_sealed};
+use super::common::{decode_sealed, encode_labels, encode_sealed};
 use super::new_value::decode_form;
 use super::rotation::{decode_rotation, encode_rotation};
 use super::{CodecError, required};
 
 pub(super) fn encode_action(action: &KvAction) -> stored::KvAction {
-    let (key, action) = match action {
-        KvAction::Put(put) => {
-            let sealed = Some(encode_sealed(&put.sealed));
-            let fields = put.form.to_stored();
-            let fingerprints = super::exposure::encode_fingerprints(put.form.fingerprints());
-            let origin = put.origin.map(|origin| stored::KvOrigin {
+    let key = match action {
+        KvAction::Put(put) => Some(&put.key),
+        KvAction::Mark(key, ..) | KvAction::Configure(key, ..) | KvAction::Remove(key) => Some(key),
+        KvAction::ConfigureMount(_) | KvAction::Unmount(..) => None,
+    };
+
+    let action = match action {
+        KvAction::Put(put) => Stored::Put(stored::KvPut {
+            number: put.number,
+            sealed: Some(encode_sealed(&put.sealed)),
+            fields: put.form.to_stored(),
+            fingerprints: super::exposure::encode_fingerprints(put.form.fingerprints()),
+            cas: put.cas,
+            origin: put.origin.map(|origin| stored::KvOrigin {
                 created_at: origin.created_at.nanos(),
                 deleted_at: origin.deleted_at.map(Timestamp::nanos),
                 is_destroyed: origin.is_destroyed,
-            });
-            (
-                Some(&put.key),
-                Stored::Put(stored::KvPut {
-                    number: put.number,
-                    sealed,
-                    fields,
-                    fingerprints,
-                    cas: put.cas,
-                    origin,
-                }),
-            )
+            }),
+        }),
+        KvAction::Mark(_, mark, numbers) => {
+            let versions = stored::KvNumbers { numbers: numbers.clone() };
+            match mark {
+                Mark::Delete => Stored::Delete(versions),
+                Mark::Undelete => Stored::Undelete(versions),
+                Mark::Destroy => Stored::Destroy(versions),
+            }
         }
-        KvAction::Mark(key, mark, numbers) => {
-            let variant = match mark {
-                Mark::Delete => Stored::Delete,
-                Mark::Undelete => Stored::Undelete,
-                Mark::Destroy => Stored::Destroy,
-            };
-            (Some(key), variant(stored::KvNumbers { numbers: numbers.clone() }))
-        }
-        KvAction::Configure(key, rules, labels) => {
-            let labels =
-                labels.as_ref().map(|labels| stored::Labels { labels: labels.as_map().clone() });
-            (
-                Some(key),
-                Stored::Configure(stored::KvConfigure {
-                    rules: Some(encode_change(*rules)),
-                    labels,
-                }),
-            )
-        }
-        KvAction::Remove(key) => (Some(key), Stored::Remove(true)),
-        KvAction::ConfigureMount(change) => {
-            let change = stored::KvMountChange {
-                name: change.name.as_str().to_owned(),
-                is_new: change.is_new,
-                description: change.description.clone(),
-                rules: Some(encode_change(change.rules)),
-                refresh_secs: change.refresh_secs,
-            };
-            (None, Stored::ConfigureMount(change))
-        }
-        KvAction::Unmount(name, ids) => {
-            let name = name.as_str().to_owned();
-            let ids = ids.iter().map(ToString::to_string).collect();
-            (None, Stored::Unmount(stored::KvUnmount { name, ids }))
-        }
+        KvAction::Configure(_, rules, labels) => Stored::Configure(stored::KvConfigure {
+            rules: Some(encode_change(*rules)),
+            labels: labels.as_ref().map(encode_labels),
+        }),
+        KvAction::Remove(_) => Stored::Remove(true),
+        KvAction::ConfigureMount(change) => Stored::ConfigureMount(stored::KvMountChange {
+            name: change.name.as_str().to_owned(),
+            is_new: change.is_new,
+            description: change.description.clone(),
+            rules: Some(encode_change(change.rules)),
+            refresh_secs: change.refresh_secs,
+        }),
+        KvAction::Unmount(name, ids) => Stored::Unmount(stored::KvUnmount {
+            name: name.as_str().to_owned(),
+            ids: ids.iter().map(ToString::to_string).collect(),
+        }),
     };
-    let key = key.map(|Key { name, id, seen }| stored::KvKey {
-        name: name.to_string(),
-        id: id.to_string(),
-        seen: *seen,
-    });
-    stored::KvAction { key, action: Some(action) }
+    stored::KvAction { key: key.map(encode_key), action: Some(action) }
 }
 
 pub(super) fn decode_action(action: stored::KvAction) -> Result<KvAction, CodecError> {
-    let key = || {
-        let stored::KvKey { name, id, seen } = required("key", action.key)?;
-        Ok::<_, CodecError>(Key {
-            name: SecretName::parse(&name)?,
-            id: ObjectId::parse(&id)?,
-            seen,
-        })
-    };
+    // Actions on mounts have no key.
+    let key = action.key;
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::Put(stored::KvPut { number, sealed, fields, fingerprints, cas, origin }) => {
             let origin = origin.map(|origin| Origin {
@@ -107,16 +82,29 @@ pub(super) fn decode_action(action: stored::KvAction) -> Result<KvAction, CodecE
             });
             let sealed = decode_sealed(sealed)?;
             let form = decode_form(fields, &fingerprints)?;
-            KvAction::Put(Box::new(Put { key: key()?, number, sealed, form, cas, origin }))
+            KvAction::Put(Box::new(Put {
+                key: decode_key(key)?,
+                number,
+                sealed,
+                form,
+                cas,
+                origin,
+            }))
         }
-        Stored::Delete(versions) => KvAction::Mark(key()?, Mark::Delete, versions.numbers),
-        Stored::Undelete(versions) => KvAction::Mark(key()?, Mark::Undelete, versions.numbers),
-        Stored::Destroy(versions) => KvAction::Mark(key()?, Mark::Destroy, versions.numbers),
+        Stored::Delete(versions) => {
+            KvAction::Mark(decode_key(key)?, Mark::Delete, versions.numbers)
+        }
+        Stored::Undelete(versions) => {
+            KvAction::Mark(decode_key(key)?, Mark::Undelete, versions.numbers)
+        }
+        Stored::Destroy(versions) => {
+            KvAction::Mark(decode_key(key)?, Mark::Destroy, versions.numbers)
+        }
         Stored::Configure(change) => {
             let labels = change.labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
-            KvAction::Configure(key()?, decode_change(change.rules)?, labels)
+            KvAction::Configure(decode_key(key)?, decode_change(change.rules)?, labels)
         }
-        Stored::Remove(_) => KvAction::Remove(key()?),
+        Stored::Remove(_) => KvAction::Remove(decode_key(key)?),
         Stored::ConfigureMount(change) => KvAction::ConfigureMount(MountChange {
             name: decode_name(&change.name)?,
             is_new: change.is_new,
@@ -129,6 +117,15 @@ pub(super) fn decode_action(action: stored::KvAction) -> Result<KvAction, CodecE
             KvAction::Unmount(decode_name(&unmount.name)?, ids)
         }
     })
+}
+
+fn encode_key(key: &Key) -> stored::KvKey {
+    stored::KvKey { name: key.name.to_string(), id: key.id.to_string(), seen: key.seen }
+}
+
+fn decode_key(key: Option<stored::KvKey>) -> Result<Key, CodecError> {
+    let stored::KvKey { name, id, seen } = required("key", key)?;
+    Ok(Key { name: SecretName::parse(&name)?, id: ObjectId::parse(&id)?, seen })
 }
 
 fn decode_name(name: &str) -> Result<MountName, CodecError> {
@@ -197,38 +194,20 @@ pub(super) fn encode_lifecycle(lifecycle: &Lifecycle) -> stored::Lifecycle {
     }
 }
 
-pub(super) fn decode_lifecycle(lifecycle: stored::Lifecycle) -> Result<Lifecycle, CodecError> {
-    let stored::Lifecycle {
-        rotation,
-        cas_required,
-        delete_after_secs,
-        deleted,
-        destroyed,
-        expiry_dates,
-        max_age_secs,
-        warn_secs,
-        canary_started_at,
-        created_index,
-        flags,
-        rolled_back,
-    } = lifecycle;
-
-    let convert_times = |by_version: BTreeMap<u32, u64>| {
-        by_version.into_iter().map(|(number, time)| (number, Timestamp::from_nanos(time))).collect()
-    };
-    let rules = WriteRules { cas_required, delete_after_secs };
-    let rotation = rotation.map(decode_rotation).transpose()?.map(Into::into);
-    let expiry = Expiry { dates: convert_times(expiry_dates), max_age_secs, warn_secs };
-    let canary_started_at = canary_started_at.map(Timestamp::from_nanos);
-
+pub(super) fn decode_lifecycle(stored: stored::Lifecycle) -> Result<Lifecycle, CodecError> {
+    let stored::Lifecycle { cas_required, delete_after_secs, max_age_secs, warn_secs, .. } = stored;
     Ok(Lifecycle {
-        rotation,
-        rules,
-        expiry,
-        canary_started_at,
-        key: KeyAttributes { created_index, flags },
-        deleted: convert_times(deleted),
-        destroyed: convert_times(destroyed),
-        rolled_back: rolled_back.into_iter().collect(),
+        rotation: stored.rotation.map(decode_rotation).transpose()?.map(Into::into),
+        rules: WriteRules { cas_required, delete_after_secs },
+        expiry: Expiry { dates: decode_times(stored.expiry_dates), max_age_secs, warn_secs },
+        canary_started_at: stored.canary_started_at.map(Timestamp::from_nanos),
+        key: KeyAttributes { created_index: stored.created_index, flags: stored.flags },
+        deleted: decode_times(stored.deleted),
+        destroyed: decode_times(stored.destroyed),
+        rolled_back: stored.rolled_back.into_iter().collect(),
     })
+}
+
+fn decode_times(by_version: BTreeMap<u32, u64>) -> BTreeMap<u32, Timestamp> {
+    by_version.into_iter().map(|(number, time)| (number, Timestamp::from_nanos(time))).collect()
 }

@@ -14,7 +14,8 @@ use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
 
 use super::common::{
-    decode_meta, decode_pin, decode_role, encode_meta, encode_role, encode_sealed,
+    decode_meta, decode_pin, decode_role, encode_labels, encode_meta, encode_role, encode_sealed,
+    non_empty,
 };
 use super::{CodecError, encode_level, raft_peer, required, root};
 
@@ -149,6 +150,7 @@ pub(super) fn encode_node(node: &Node) -> stored::Node {
         engine_version: node.engine_version.clone(),
         labels: node.labels.as_map().clone(),
         status: encode_status(node.status),
+        // Raft IDs start at 1, so 0 stands for none.
         raft_id: node.raft_id.unwrap_or(0),
         raft_peer: raft_peer::encode_raft_peer(node.raft_peer),
         pins: node.pins.iter().map(|pin| pin.0.to_vec()).collect(),
@@ -168,7 +170,7 @@ pub(super) fn encode_node(node: &Node) -> stored::Node {
 
 pub(super) fn decode_node(node: stored::Node) -> Result<Node, CodecError> {
     let pins = node.pins.iter().map(|pin| decode_pin(pin));
-    let token = (!node.token.is_empty()).then(|| TokenId::parse(&node.token)).transpose()?;
+    let token = non_empty(&node.token).map(TokenId::parse).transpose()?;
     Ok(Node {
         id: NodeId::parse(&node.id)?,
         meta: decode_meta(node.meta)?,
@@ -261,10 +263,7 @@ pub(super) fn encode_update(update: &NodeUpdate) -> stored::UpdateNode {
         expected: update.expected,
         role: update.role.map(encode_role),
         availability: update.availability.map(encode_availability),
-        labels: update
-            .labels
-            .as_ref()
-            .map(|labels| stored::Labels { labels: labels.as_map().clone() }),
+        labels: update.labels.as_ref().map(encode_labels),
     }
 }
 

@@ -38,8 +38,32 @@ use super::{
     encode_level, exposure, kv, registration, required, root, token, trash, webhook, workload,
 };
 
-/// Returns the objects in `state` as snapshot records.
+/// Returns the objects in `state` as snapshot records. Their order is part of the stored format.
 pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
+    let services = state.services().iter().map(|service| Record::Service(encode_service(service)));
+    let instances = state.registrations().iter().map(|record| registration::encode_record(record));
+    let tasks = state.tasks().iter().map(|task| Record::Task(encode_task(task)));
+    let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
+        Record::Request(stored::Request { id: id.to_vec(), outcome: Some(encode_outcome(outcome)) })
+    });
+
+    membership_records(state)
+        .chain(value_records(state))
+        .chain(services)
+        .chain(workload::snapshot_parts(state.workload()).map(Record::Workload))
+        .chain(acme::snapshot_parts(state.acme()).map(Record::Acme))
+        .chain(state.mounts().iter().map(kv::encode_mount).map(Record::Mount))
+        .chain(instances.map(Record::Registration))
+        .chain(state.time_history().gaps.iter().flat_map(gap_records))
+        .chain(last_restore_records(state.last_restore()))
+        .chain(exposure::snapshot_parts(state.exposure()).map(Record::Exposure))
+        .chain(tasks)
+        .chain(requests)
+        .chain(access::snapshot_records(state.policy()))
+}
+
+/// Returns the records of the cluster, its nodes, and their join tokens and certificates.
+fn membership_records(state: &State) -> impl Iterator<Item = Record> {
     let cluster = state.cluster().map(|cluster| Record::Cluster(encode_cluster(cluster)));
     let nodes = state.nodes().map(|node| Record::Node(encode_node(node)));
     let removed = state.removed_nodes().map(|(id, expiry_secs)| {
@@ -47,62 +71,46 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
     });
     let tokens = state.tokens().iter().map(|token| Record::Token(token::encode_token(token)));
 
-    let issued = state
-        .issued()
-        .records()
-        .map(|record| Record::Issued(stored::Issued { record: record.encode() }));
-    let revoked = state.issued().revoked().map(|(serial, revoked)| {
-        let Revoked { at_secs, expiry_secs } = revoked;
+    let issued = state.issued().records();
+    let issued = issued.map(|record| Record::Issued(stored::Issued { record: record.encode() }));
+    let revoked = state.issued().revoked().map(|(serial, Revoked { at_secs, expiry_secs })| {
         Record::Revoked(stored::Revoked { serial: serial.to_vec(), at_secs, expiry_secs })
     });
 
-    let objects_of = |class| {
+    cluster.into_iter().chain(nodes).chain(removed).chain(tokens).chain(issued).chain(revoked)
+}
+
+/// Returns the records of secrets and configs, and of their delivery.
+fn value_records(state: &State) -> impl Iterator<Item = Record> {
+    let values = [Class::Secret, Class::Config].into_iter().flat_map(|class| {
         let objects = state.of_class(class).iter();
         objects.map(move |object| Record::Value(encode_versioned(class, object)))
-    };
+    });
     let deleted =
         state.trash().oldest_first().map(trash::encode_deleted).map(Record::DeletedSecret);
-    let values = objects_of(Class::Secret).chain(objects_of(Class::Config)).chain(deleted);
 
     let canaries = state.canary_outcomes();
     let canaries =
         canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::encode_canary(id, outcome)));
-    let authors = state.canary_authors().map(|(id, subject)| {
-        Record::CanaryAuthor(stored::CanaryAuthor {
-            id: id.to_string(),
-            subject: subject.to_stored(),
-        })
+    let authors = state.canary_authors().map(|(id, author)| {
+        let subject = author.to_stored();
+        Record::CanaryAuthor(stored::CanaryAuthor { id: id.to_string(), subject })
     });
     let volumes = state.volume_reports();
     let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::encode_volumes(id, report)));
-    let values = values.chain(canaries).chain(authors).chain(volumes);
 
-    let services = state.services().iter().map(|service| Record::Service(encode_service(service)));
-    let tasks = state.tasks().iter().map(|task| Record::Task(encode_task(task)));
-    let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
-        Record::Request(stored::Request { id: id.to_vec(), outcome: Some(encode_outcome(outcome)) })
-    });
-
-    let membership_records = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
-    let records = membership_records.chain(issued).chain(revoked).chain(values).chain(services);
-    let records = records.chain(workload::snapshot_parts(state.workload()).map(Record::Workload));
-    let records = records.chain(acme::snapshot_parts(state.acme()).map(Record::Acme));
-    let records = records.chain(state.mounts().iter().map(kv::encode_mount).map(Record::Mount));
-    let instances =
-        state.registrations().iter().map(|registration| registration::encode_record(registration));
-    let records = records.chain(instances.map(Record::Registration));
-    let records = records.chain(state.time_history().gaps.iter().flat_map(|gap| {
-        let expiries =
-            gap.earlier_expiries.iter().map(|until| Record::ExpiryBeforeGap(until.nanos()));
-        let gap = stored::Gap { from: gap.from.nanos(), to: gap.to.nanos() };
-        std::iter::once(Record::Gap(gap)).chain(expiries)
-    }));
-    let records = records.chain(restore_records(state.last_restore()));
-    let records = records.chain(exposure::snapshot_parts(state.exposure()).map(Record::Exposure));
-    records.chain(tasks).chain(requests).chain(access::snapshot_records(state.policy()))
+    values.chain(deleted).chain(canaries).chain(authors).chain(volumes)
 }
 
-fn restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
+/// Returns a gap's record, followed by those of the expiries that were set before it.
+fn gap_records(gap: &Gap) -> impl Iterator<Item = Record> {
+    let head = Record::Gap(stored::Gap { from: gap.from.nanos(), to: gap.to.nanos() });
+    let expiries = gap.earlier_expiries.iter().map(|until| Record::ExpiryBeforeGap(until.nanos()));
+    std::iter::once(head).chain(expiries)
+}
+
+/// Returns the records that describe the last restore from a backup.
+fn last_restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
     let Restore { epoch, index, at, is_confirmed, is_accepted, ref nodes, ref removed_paths } =
         *restore;
     let head = Record::Restore(stored::Restore {
@@ -127,6 +135,7 @@ fn restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
         })
     });
 
+    // The epoch is 0 if the cluster has never been restored.
     (epoch > 0).then_some(head).into_iter().chain(nodes).chain(removals)
 }
 
@@ -154,6 +163,7 @@ pub(crate) fn snapshot_start_record(state: &State) -> stored::SnapshotStart {
         oldest_epoch: state.oldest_epoch().0,
         key_deletion_index: state.key_deletion_index(),
         key_digest: encode_digest(state.key_in_use().1),
+        // Each pending action is a log index, or 0 if it is not pending.
         key_after_loss: pending_actions.key_after_loss.unwrap_or(0),
         key_after_lock: pending_actions.key_after_lock.unwrap_or(0),
         manager_token: pending_actions.manager_token.unwrap_or(0),
@@ -251,6 +261,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             let gap = gap.ok_or(CodecError::Missing { field: "gap" })?;
             gap.earlier_expiries.insert(Timestamp::from_nanos(until));
         }
+        // The caller consumes the end marker.
         Record::End(_) => return Err(CodecError::Range { field: "end" }),
     }
     Ok(())
@@ -275,6 +286,7 @@ fn restore_start(
     state.catalog_index(start.catalog_index);
     state.key_deletion_index(start.key_deletion_index);
 
+    // Each pending action is a log index, or 0 if it is not pending.
     let non_zero = |index: u64| Some(index).filter(|index| *index != 0);
     let pending_actions = PendingActions {
         key_after_loss: non_zero(start.key_after_loss),
@@ -397,6 +409,7 @@ pub(super) fn decode_versioned(value: stored::Secret) -> Result<Secret, CodecErr
         let stored::Move { label, number, index } = label_move;
         Ok(Move { label: VersionLabel::parse(&label)?, number, index })
     });
+
     let mut object = Secret {
         id: ObjectId::parse(&value.id)?,
         meta: decode_meta(value.meta)?,
@@ -404,7 +417,6 @@ pub(super) fn decode_versioned(value: stored::Secret) -> Result<Secret, CodecErr
         labels: Labels::parse(value.labels)?,
         versions: versions.collect::<Result<_, CodecError>>()?,
         tags: tags.collect::<Result<_, CodecError>>()?,
-
         next: value.next,
         limit: VersionLimit::from_setting(value.limit)?,
         is_template: value.is_template,
@@ -413,11 +425,11 @@ pub(super) fn decode_versioned(value: stored::Secret) -> Result<Secret, CodecErr
     object.versions.set_moves(moves.collect::<Result<_, CodecError>>()?);
     let lifecycle = value.lifecycle.map(kv::decode_lifecycle).transpose()?;
     object.versions.set_lifecycle(lifecycle.unwrap_or_default());
+
+    // The current version is 0 if there is none. Any other must exist, unless it was destroyed.
     let current = object.current();
-    if current > 0
-        && object.version(current).is_none()
-        && !object.lifecycle().destroyed.contains_key(&current)
-    {
+    let is_destroyed = object.lifecycle().destroyed.contains_key(&current);
+    if current > 0 && object.version(current).is_none() && !is_destroyed {
         return Err(CodecError::Missing { field: "current version" });
     }
     Ok(object)

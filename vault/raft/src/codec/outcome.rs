@@ -8,7 +8,7 @@ use coffer_proto::stored;
 use coffer_proto::stored::outcome::Outcome as Stored;
 use coffer_proto::stored::refusal::Refusal as StoredRefusal;
 
-use super::common::{decode_versions, encode_versions};
+use super::common::{decode_versions, encode_versions, variant_from_number, variant_to_number};
 use super::{CodecError, access, delivery, required, root, token};
 
 pub(crate) fn encode_outcome(outcome: &Outcome) -> stored::Outcome {
@@ -50,17 +50,15 @@ const KINDS: [(ObjectKind, u32); 7] = [
 ];
 
 fn encode_kind(kind: ObjectKind) -> u32 {
-    let row = KINDS.into_iter().find(|(candidate, _)| *candidate == kind);
-    row.expect("every kind has a number").1
+    variant_to_number(&KINDS, kind)
 }
 
 fn decode_kind(number: u32) -> Result<ObjectKind, CodecError> {
-    let row = KINDS.into_iter().find(|(_, candidate)| *candidate == number);
-    row.map(|(kind, _)| kind).ok_or(CodecError::Range { field: "object kind" })
+    variant_from_number("object kind", &KINDS, number)
 }
 
 fn encode_object(kind: ObjectKind, text: &str, matches: usize) -> stored::ObjectRefusal {
-    let matches = u64::try_from(matches).expect("sizes fit in 64 bits");
+    let matches = encode_size(matches);
     stored::ObjectRefusal { kind: encode_kind(kind), text: text.to_owned(), matches }
 }
 
@@ -118,12 +116,13 @@ fn encode_refusal(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::VersionNeeded(encode_version(*kind, name, number, reason))
         }
         Refusal::VersionHeld { kind, name, number, holders, others } => {
-            let kind = encode_kind(*kind);
-            let name = name.to_string();
-            let number = *number;
-            let others = *others;
-            let holders = encode_holders(holders);
-            StoredRefusal::VersionHeld(stored::HeldRefusal { kind, name, number, holders, others })
+            StoredRefusal::VersionHeld(stored::HeldRefusal {
+                kind: encode_kind(*kind),
+                name: name.to_string(),
+                number: *number,
+                holders: encode_holders(holders),
+                others: *others,
+            })
         }
         Refusal::TooManyLabels { kind, name } => {
             StoredRefusal::TooManyLabels(encode_named(*kind, name))
@@ -192,10 +191,7 @@ fn encode_holders(holders: &[HolderName]) -> Vec<stored::HolderName> {
 }
 
 fn decode_held(details: stored::HeldRefusal) -> Result<Refusal, CodecError> {
-    let convert = |holder: stored::HolderName| {
-        let stored::HolderName { service, tasks } = holder;
-        HolderName { service, tasks }
-    };
+    let convert = |stored::HolderName { service, tasks }| HolderName { service, tasks };
     Ok(Refusal::VersionHeld {
         kind: decode_kind(details.kind)?,
         name: SecretName::parse_stored(&details.name)?,
@@ -214,14 +210,7 @@ fn decode_version_needed(details: stored::VersionRefusal) -> Result<Refusal, Cod
     })
 }
 
-fn decode_ambiguous_node(details: stored::AmbiguousNode) -> Refusal {
-    let stored::AmbiguousNode { reference, nodes } = details;
-    Refusal::AmbiguousNode { reference, nodes }
-}
-
 fn decode_refusal(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
-    let parse_name = SecretName::parse;
-    let parse_node = NodeId::parse;
     Ok(match refusal.refusal.ok_or(CodecError::UnknownAction)? {
         StoredRefusal::ClusterExists(_) => Refusal::ClusterExists,
         StoredRefusal::NoCluster(_) => Refusal::NoCluster,
@@ -242,7 +231,9 @@ fn decode_refusal(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
             reference: object.text,
             matches: decode_size("matches", object.matches)?,
         },
-        StoredRefusal::AmbiguousNode(details) => decode_ambiguous_node(details),
+        StoredRefusal::AmbiguousNode(stored::AmbiguousNode { reference, nodes }) => {
+            Refusal::AmbiguousNode { reference, nodes }
+        }
         StoredRefusal::RootOnly(operation) => Refusal::RootOnly { what: operation },
         StoredRefusal::InUse(in_use) => decode_in_use(in_use)?,
         StoredRefusal::GrantedSecretsMissing(missing) => {
@@ -253,35 +244,35 @@ fn decode_refusal(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         }
         StoredRefusal::NoVersion(details) => Refusal::NoVersion {
             kind: decode_kind(details.kind)?,
-            name: parse_name(&details.name)?,
+            name: SecretName::parse(&details.name)?,
             version: VersionRef::parse(&details.version)?,
         },
         StoredRefusal::NoPrevious(details) => Refusal::NoPrevious {
             kind: decode_kind(details.kind)?,
-            name: parse_name(&details.name)?,
+            name: SecretName::parse(&details.name)?,
         },
         StoredRefusal::VersionNeeded(details) => decode_version_needed(details)?,
         StoredRefusal::VersionHeld(details) => decode_held(details)?,
         StoredRefusal::TooManyLabels(details) => Refusal::TooManyLabels {
             kind: decode_kind(details.kind)?,
-            name: parse_name(&details.name)?,
+            name: SecretName::parse(&details.name)?,
         },
         StoredRefusal::NamedTwice(details) => Refusal::NamedTwice {
             kind: decode_kind(details.kind)?,
-            name: parse_name(&details.name)?,
+            name: SecretName::parse(&details.name)?,
         },
         StoredRefusal::LastManager(_) => Refusal::LastManager,
-        StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: parse_node(&id)? },
-        StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: parse_node(&id)? },
+        StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: NodeId::parse(&id)? },
+        StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: NodeId::parse(&id)? },
         StoredRefusal::TooManyNodes(max) => {
             Refusal::TooManyNodes { max: decode_size("nodes", max)? }
         }
         StoredRefusal::DemotionInProgress(id) => {
-            Refusal::DemotionInProgress { id: parse_node(&id)? }
+            Refusal::DemotionInProgress { id: NodeId::parse(&id)? }
         }
         StoredRefusal::QuorumLoss(_) => Refusal::QuorumLoss,
         StoredRefusal::NoLabel(key) => Refusal::NoLabel { key },
-        StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: parse_node(&id)? },
+        StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: NodeId::parse(&id)? },
         StoredRefusal::KeyTaken(_) => Refusal::KeyTaken,
         StoredRefusal::TokenInvalid(details) => Refusal::TokenInvalid {
             id: TokenId::parse(&details.id)?,
@@ -290,8 +281,8 @@ fn decode_refusal(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::TooManyTokens(max) => {
             Refusal::TooManyTokens { max: decode_size("tokens", max)? }
         }
-        StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: parse_node(&id)? },
-        StoredRefusal::KeyRetired(id) => Refusal::KeyRetired { id: parse_node(&id)? },
+        StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: NodeId::parse(&id)? },
+        StoredRefusal::KeyRetired(id) => Refusal::KeyRetired { id: NodeId::parse(&id)? },
         StoredRefusal::Root(number) => root::decode_refusal(number)?,
         StoredRefusal::Access(refusal) => access::decode_refusal(refusal)?.into(),
     })

@@ -11,23 +11,10 @@ use coffer_pki::url::HttpsUrl;
 use coffer_proto::stored;
 use coffer_proto::stored::root_step::Step as Stored;
 
-use super::common::{decode_pin, decode_sealed, encode_sealed};
+use super::common::{
+    decode_pin, decode_sealed, encode_sealed, parse_all, variant_from_number, variant_to_number,
+};
 use super::{CodecError, required};
-
-/// Looks up the on-disk number of a variant.
-fn variant_to_number<T: Copy + PartialEq>(table: &[(T, u32)], variant: T) -> u32 {
-    let row = table.iter().find(|(candidate, _)| *candidate == variant);
-    row.expect("every variant has a number").1
-}
-
-fn variant_from_number<T: Copy>(
-    field: &'static str,
-    table: &[(T, u32)],
-    number: u32,
-) -> Result<T, CodecError> {
-    let row = table.iter().find(|(_, candidate)| *candidate == number);
-    row.map(|(variant, _)| *variant).ok_or(CodecError::Range { field })
-}
 
 const MODES: [(RotationMode, u32); 3] =
     [(RotationMode::Careful, 0), (RotationMode::Compromised, 1), (RotationMode::Reversed, 2)];
@@ -66,8 +53,7 @@ fn encode_external(external_cas: &[HttpsUrl]) -> Vec<String> {
 }
 
 fn decode_external(external_cas: &[String]) -> Result<Vec<HttpsUrl>, CodecError> {
-    let urls = external_cas.iter().map(|url| HttpsUrl::parse(url));
-    urls.collect::<Result<_, _>>().map_err(|_| CodecError::Range { field: "url" })
+    parse_all("url", external_cas, HttpsUrl::parse)
 }
 
 /// Decodes a root CA's key, which may be absent only if an external CA is configured.
@@ -243,9 +229,7 @@ pub(super) fn encode_step(step: &RotationStep) -> stored::RootStep {
     let step = match step {
         RotationStep::Begin(begin) => Stored::Begin(encode_begin(begin)),
         RotationStep::Enter(id, phase) => {
-            let id = *id;
-            let phase = variant_to_number(&PHASES, *phase);
-            Stored::Enter(stored::EnterRoot { id, phase })
+            Stored::Enter(stored::EnterRoot { id: *id, phase: variant_to_number(&PHASES, *phase) })
         }
         RotationStep::RequestRenewal(id, nodes) => {
             let nodes = nodes.iter().map(NodeId::to_string).collect();
@@ -257,15 +241,12 @@ pub(super) fn encode_step(step: &RotationStep) -> stored::RootStep {
             Stored::Acknowledge(stored::AcknowledgeRoot { node, ack })
         }
         RotationStep::Abort(id) => Stored::Abort(*id),
-        RotationStep::Finish(id, phase, tokens) => {
-            let id = *id;
-            let phase = variant_to_number(&PHASES, *phase);
-            let token_at =
-                |index: usize| tokens.as_ref().map(|tokens| encode_sealed(&tokens[index]));
-            let worker_token = token_at(0);
-            let manager_token = token_at(1);
-            Stored::Finish(stored::FinishRoot { id, phase, worker_token, manager_token })
-        }
+        RotationStep::Finish(id, phase, tokens) => Stored::Finish(stored::FinishRoot {
+            id: *id,
+            phase: variant_to_number(&PHASES, *phase),
+            worker_token: tokens.as_deref().map(|[worker, _]| encode_sealed(worker)),
+            manager_token: tokens.as_deref().map(|[_, manager]| encode_sealed(manager)),
+        }),
         RotationStep::SignBy(external_cas) => {
             Stored::SignBy(stored::ExternalRoot { urls: encode_external(external_cas) })
         }

@@ -15,12 +15,12 @@ use coffer_service_spec::message::{
 };
 
 use super::access::decode_approver;
-use super::common::{decode_meta, encode_meta};
+use super::common::{decode_meta, encode_meta, parse_optional};
 use super::{CodecError, required};
 
 pub(super) fn encode_service(service: &Service) -> stored::Service {
-    let previous_tasks = service.earlier_specs.iter();
-    let previous_tasks = previous_tasks.map(|(index, task)| stored::EarlierTaskSpec {
+    let earlier_specs = service.earlier_specs.iter();
+    let earlier_specs = earlier_specs.map(|(index, task)| stored::EarlierTaskSpec {
         index: *index,
         spec: Some(encode_task(task)),
     });
@@ -29,7 +29,7 @@ pub(super) fn encode_service(service: &Service) -> stored::Service {
         meta: Some(encode_meta(service.meta)),
         spec: Some(encode_spec(&service.spec)),
         spec_index: service.spec_index,
-        earlier_specs: previous_tasks.collect(),
+        earlier_specs: earlier_specs.collect(),
         previous: service.previous.as_ref().map(|spec| encode_spec(spec)),
         update: service.update.as_ref().map(encode_status),
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
@@ -41,7 +41,7 @@ pub(super) fn encode_service(service: &Service) -> stored::Service {
 }
 
 pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecError> {
-    let previous_tasks = service.earlier_specs.into_iter().map(|previous| {
+    let earlier_specs = service.earlier_specs.into_iter().map(|previous| {
         let task = decode_task(required("former task", previous.spec)?)?;
         Ok::<_, CodecError>((previous.index, Arc::new(task)))
     });
@@ -50,15 +50,10 @@ pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecE
         meta: decode_meta(service.meta)?,
         spec: decode_spec(required("spec", service.spec)?)?,
         spec_index: service.spec_index,
-        earlier_specs: previous_tasks.collect::<Result<_, _>>()?,
+        earlier_specs: earlier_specs.collect::<Result<_, _>>()?,
         previous: service.previous.map(decode_spec).transpose()?.map(Arc::new),
         update: service.update.map(decode_status).transpose()?,
-        team: service
-            .team
-            .as_deref()
-            .map(Names::parse)
-            .transpose()
-            .map_err(|_| CodecError::Range { field: "team" })?,
+        team: parse_optional("team", service.team.as_deref(), Names::parse)?,
         authors: super::access::decode_identity_names(&service.authors)?,
         approver: service.approvers.first().map(|text| decode_approver(text)).transpose()?,
         is_incomplete: service.is_incomplete,

@@ -10,6 +10,7 @@ use coffer_core::labels::Labels;
 use coffer_proto::stored;
 
 use super::CodecError;
+use super::common::{encode_labels, parse_optional};
 
 /// Encodes the settings. Returns `None` for the defaults, so that the field is omitted from the
 /// cluster record.
@@ -49,35 +50,24 @@ pub(super) fn decode_settings(stored: stored::Settings) -> Result<Settings, Code
 }
 
 pub(super) fn encode_change(change: &SettingsChange) -> stored::ChangeSettings {
-    let to_stored = |labels: &Labels| stored::Labels { labels: labels.as_map().clone() };
     stored::ChangeSettings {
         task_history: change.task_history,
         keep_deleted_secs: change.keep_deleted_secs,
         cert_expiry_secs: change.cert_expiry_secs,
-        labels: change.labels.as_ref().map(to_stored),
+        labels: change.labels.as_ref().map(encode_labels),
         force_rotate: change.force_rotate,
         api: encode_api(&change.api),
     }
 }
 
 pub(super) fn decode_change(stored: stored::ChangeSettings) -> Result<SettingsChange, CodecError> {
-    let stored::ChangeSettings {
-        task_history,
-        keep_deleted_secs,
-        cert_expiry_secs,
-        labels,
-        force_rotate,
-        api,
-    } = stored;
-    let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
-    let api = decode_api(&api.unwrap_or_default())?;
     Ok(SettingsChange {
-        task_history,
-        keep_deleted_secs,
-        cert_expiry_secs,
-        labels,
-        force_rotate,
-        api,
+        task_history: stored.task_history,
+        keep_deleted_secs: stored.keep_deleted_secs,
+        cert_expiry_secs: stored.cert_expiry_secs,
+        labels: stored.labels.map(|labels| Labels::parse(labels.labels)).transpose()?,
+        force_rotate: stored.force_rotate,
+        api: decode_api(&stored.api.unwrap_or_default())?,
     })
 }
 
@@ -98,7 +88,6 @@ fn encode_api(change: &ApiChange) -> Option<stored::ChangeApiPort> {
 }
 
 fn decode_api(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
-    let invalid = |_| CodecError::Range { field: "api" };
     let certificate = match stored.secrets.as_slice() {
         [] => ApiCertificate::Issued,
         [chain, key] => {
@@ -109,19 +98,16 @@ fn decode_api(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
 
     let balancers = Balancers::parse(&stored.balancers);
     let balancers = balancers.map_err(|_| CodecError::Range { field: "api.balancers" })?;
+    let names = ApiNames::parse(&stored.names).map_err(|_| CodecError::Range { field: "api" })?;
 
+    // A repeated field cannot tell "empty" from "unchanged", so each has a `sets_` flag.
     Ok(ApiChange {
         balancers: stored.sets_balancers.then_some(balancers),
-        min_tls: stored.min_tls.as_deref().map(TlsVersion::parse).transpose().map_err(invalid)?,
-        addr: stored.addr.as_deref().map(ApiAddr::parse).transpose().map_err(invalid)?,
-        consul: stored
-            .consul_addr
-            .as_deref()
-            .map(ConsulAddr::parse)
-            .transpose()
-            .map_err(invalid)?,
-        dns: stored.dns_addr.as_deref().map(ApiAddr::parse).transpose().map_err(invalid)?,
-        names: stored.sets_names.then_some(ApiNames::parse(&stored.names).map_err(invalid)?),
+        min_tls: parse_optional("api", stored.min_tls.as_deref(), TlsVersion::parse)?,
+        addr: parse_optional("api", stored.addr.as_deref(), ApiAddr::parse)?,
+        consul: parse_optional("api", stored.consul_addr.as_deref(), ConsulAddr::parse)?,
+        dns: parse_optional("api", stored.dns_addr.as_deref(), ApiAddr::parse)?,
+        names: stored.sets_names.then_some(names),
         certificate: stored.sets_secrets.then_some(certificate),
     })
 }

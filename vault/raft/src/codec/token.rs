@@ -7,7 +7,7 @@ use coffer_proto::stored;
 
 use super::CodecError;
 use super::access::authors::{decode_author, encode_author};
-use super::common::{decode_role, encode_role};
+use super::common::{decode_role, encode_role, non_empty, variant_from_number, variant_to_number};
 
 pub(super) fn encode_new(token: &NewToken) -> stored::CreateToken {
     stored::CreateToken {
@@ -36,7 +36,7 @@ fn encode_node(node: Option<NodeId>) -> String {
 }
 
 fn decode_node(node: &str) -> Result<Option<NodeId>, CodecError> {
-    Ok((!node.is_empty()).then(|| NodeId::parse(node)).transpose()?)
+    Ok(non_empty(node).map(NodeId::parse).transpose()?)
 }
 
 pub(super) fn encode_token(token: &Token) -> stored::Token {
@@ -72,17 +72,12 @@ pub(super) fn decode_token(token: stored::Token) -> Result<Token, CodecError> {
 }
 
 pub(super) fn encode_refusal(id: TokenId, status: JoinTokenStatus) -> stored::TokenRefusal {
-    stored::TokenRefusal { id: id.to_string(), status: encode_token_status(status) }
-}
-
-pub(super) fn encode_token_status(status: JoinTokenStatus) -> u32 {
-    let row = JoinTokenStatus::NUMBERS.into_iter().find(|(candidate, _)| *candidate == status);
-    row.expect("every token status has a number").1
+    let status = variant_to_number(&JoinTokenStatus::NUMBERS, status);
+    stored::TokenRefusal { id: id.to_string(), status }
 }
 
 pub(super) fn decode_token_status(number: u32) -> Result<JoinTokenStatus, CodecError> {
-    let row = JoinTokenStatus::NUMBERS.into_iter().find(|(_, candidate)| *candidate == number);
-    row.map(|(status, _)| status).ok_or(CodecError::Range { field: "standing" })
+    variant_from_number("standing", &JoinTokenStatus::NUMBERS, number)
 }
 
 fn decode_digest(bytes: &[u8]) -> Result<TokenDigest, CodecError> {

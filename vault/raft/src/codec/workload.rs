@@ -14,9 +14,11 @@ use coffer_proto::stored;
 use coffer_proto::stored::cert_action::Action as Stored;
 use coffer_proto::stored::workload_part::Part;
 
-use super::common::{decode_sealed, encode_sealed};
+use super::command::decode_all;
+use super::common::{decode_sealed, encode_sealed, parse_all, parse_optional};
 use super::{CodecError, access, required};
 
+/// Encodes an action. Times and log indexes are stored as 0, because applying the action sets them.
 pub(super) fn encode_action(action: &CertAction) -> stored::CertAction {
     let action = match action {
         CertAction::Record(record, shared) => Stored::Record(stored::NewCert {
@@ -71,13 +73,13 @@ pub(super) fn decode_action(action: stored::CertAction) -> Result<CertAction, Co
             CertAction::Revoke(serial, reason)
         }
         Stored::Release(stored::ReleaseCerts { serials, reason }) => CertAction::Release(
-            serials.iter().map(|serial| decode_serial(serial)).collect::<Result<_, _>>()?,
+            decode_all(serials, |serial| decode_serial(&serial))?,
             reason.map(|text| require_in_range("reason", Reason::parse(&text))).transpose()?,
         ),
         Stored::Renew(service) => CertAction::Renew(ServiceId::parse(&service)?),
         Stored::Report(batch) => CertAction::Report(
             NodeId::parse(&batch.node)?,
-            batch.reports.into_iter().map(decode_report).collect::<Result<_, _>>()?,
+            decode_all(batch.reports, decode_report)?,
         ),
         Stored::PutProfile(profile) => {
             let expected = profile.version;
@@ -88,13 +90,14 @@ pub(super) fn decode_action(action: stored::CertAction) -> Result<CertAction, Co
             expected: replacement.expected,
             root: replacement.root.map(decode_ca).transpose()?,
             signer: decode_ca(required("signer", replacement.signer)?)?,
-            keys: replacement.keys.into_iter().map(decode_key).collect::<Result<_, _>>()?,
+            keys: decode_all(replacement.keys, decode_key)?,
             is_immediate: replacement.is_immediate,
         })),
         Stored::Advance(version) => CertAction::Advance(version),
         Stored::Abort(version) => CertAction::Abort(version),
         Stored::RequestCa(key) => {
-            decode_key(key).map(|(id, key)| CertAction::RequestCa(id, key))?
+            let (id, sealed) = decode_key(key)?;
+            CertAction::RequestCa(id, sealed)
         }
         Stored::Sweep(now_secs) => CertAction::Sweep(now_secs),
     })
@@ -109,6 +112,7 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
         revocation_index: workload.revocation_index,
         exposed_index: workload.exposed_index,
     };
+    // A cluster that has never used the workload CA stores nothing.
     let start = (start != stored::WorkloadStart::default()).then_some(Part::Start(start));
 
     let keys =
@@ -146,13 +150,11 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
     });
 
     let parts = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
-    parts
-        .chain(services)
-        .chain(holdings)
-        .chain(authors)
-        .map(|part| stored::WorkloadPart { part: Some(part) })
+    let parts = parts.chain(services).chain(holdings).chain(authors);
+    parts.map(|part| stored::WorkloadPart { part: Some(part) })
 }
 
+/// Adds one part of a snapshot to `workload`.
 pub(super) fn restore(
     part: stored::WorkloadPart,
     workload: &mut Workload,
@@ -185,15 +187,12 @@ pub(super) fn restore(
             workload.shared.insert(grant_key, Arc::new(SharedCertificate { serial, key, leaf }));
         }
         Part::Service(stored::CertRevision { service, changed, renewed }) => {
-            workload
-                .services
-                .insert(ServiceId::parse(&service)?, ServiceRevision { changed, renewed });
+            let service = ServiceId::parse(&service)?;
+            workload.services.insert(service, ServiceRevision { changed, renewed });
         }
         Part::FormerAuthors(stored::FormerAuthors { requester, authors }) => {
-            workload
-                .records
-                .former_authors
-                .insert(requester, access::decode_identity_names(&authors)?);
+            let authors = access::decode_identity_names(&authors)?;
+            workload.records.former_authors.insert(requester, authors);
         }
         Part::Holding(report) => {
             let loaded = report.loaded.as_deref().map(decode_serial).transpose()?;
@@ -208,6 +207,7 @@ pub(super) fn restore(
 
 pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
     let request = &record.request;
+    // A requester is stored as a kind and a list of IDs. `decode_record` has the same table.
     let (requester_kind, requester) = match request.requester {
         Requester::User => (0, Vec::new()),
         Requester::Service { service, grant } => (1, vec![service.object(), grant]),
@@ -237,10 +237,9 @@ pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
         expiry_secs: record.expiry_secs,
         index: record.index,
         revoked: record.revoked.map(encode_revocation),
-        charged_team: if let Charge::Team(team) = &record.charge {
-            Some(team.to_string())
-        } else {
-            None
+        charged_team: match &record.charge {
+            Charge::Team(team) => Some(team.to_string()),
+            Charge::Owner | Charge::Released => None,
         },
         is_released: record.charge == Charge::Released,
         is_replaced: record.is_replaced,
@@ -249,8 +248,7 @@ pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
 }
 
 pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecError> {
-    let ids: Vec<_> =
-        record.requester.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
+    let ids = decode_all(record.requester, |id| Ok(ObjectId::parse(&id)?))?;
     let requester = match (record.requester_kind, &ids[..]) {
         (0, []) => Requester::User,
         (1, &[service, grant]) => Requester::Service { service: service.into(), grant },
@@ -261,11 +259,8 @@ pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecE
         _ => return Err(CodecError::Range { field: "requester" }),
     };
 
-    let address =
-        record.address.map(|text| require_in_range("address", text.parse().ok())).transpose()?;
-    let service = record.service;
-    let slot = record.slot;
-    let hostname = record.hostname;
+    let address = parse_optional("address", record.address.as_deref(), str::parse)?;
+    let stored::CertRecord { service, slot, hostname, .. } = record;
 
     Ok(Record {
         serial: decode_serial(&record.serial)?,
@@ -276,10 +271,7 @@ pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecE
             requester,
             owner: record.owner,
             variables: Variables { service, slot, hostname, address },
-            names: require_in_range(
-                "name",
-                record.names.iter().map(|name| Name::parse(name).ok()).collect(),
-            )?,
+            names: parse_all("name", &record.names, Name::parse)?,
             usage: decode_usage(record.usage)?,
             ttl_secs: record.ttl_secs,
             replaces: record.replaces.as_deref().map(decode_serial).transpose()?,

@@ -1,40 +1,24 @@
 //! Encoding of the authors of credentials and permissions, of pinned teams, and of former logins.
 
 use coffer_core::access::{
-    Author, Binding, CodeDigest, Credential, Delegation, FOREVER, FormerLogin, Policy, TokenDigest,
+    Author, Binding, Credential, Delegation, FOREVER, FormerLogin, IdentityName, Policy,
 };
 
 use super::stored::{self, credential, delegation};
 use super::{
-    CodecError, Record, decode_binding, decode_digest_bytes, decode_identity_name,
-    decode_identity_names, decode_key, decode_login, encode_binding, encode_login, required,
+    CodecError, Record, decode_binding, decode_code, decode_identity_name, decode_identity_names,
+    decode_key, decode_login, decode_token_digest, encode_binding, encode_login, required,
 };
 
 pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> {
     let delegations = policy.authors().map(|(identity, delegation, author)| {
-        let kind = match delegation {
-            Delegation::Binding(role, names) => {
-                delegation::Kind::Binding(encode_binding(&Binding {
-                    identity: identity.clone(),
-                    role: *role,
-                    names: names.clone(),
-                    until: FOREVER,
-                }))
-            }
-            Delegation::Reinstatement => delegation::Kind::Reinstatement(stored::Blank {}),
-            Delegation::Group(group) => delegation::Kind::Group(group.to_string()),
-            Delegation::Credential(credential) => {
-                delegation::Kind::Credential(encode_credential(credential))
-            }
-        };
         Record::Delegation(stored::Delegation {
             identity: identity.to_string(),
             author: Some(encode_author(author)),
-            kind: Some(kind),
+            kind: Some(encode_delegation(identity, delegation)),
         })
     });
     let teams = policy.pinned_teams().map(|team| Record::PinnedTeam(team.to_string()));
-
     let logins = policy.former_logins().map(|(login, former)| {
         Record::FormerLogin(stored::FormerLogin {
             login: Some(encode_login(login)),
@@ -44,6 +28,23 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
         })
     });
     delegations.chain(teams).chain(logins)
+}
+
+fn encode_delegation(identity: &IdentityName, delegation: &Delegation) -> delegation::Kind {
+    match delegation {
+        // A delegation has no expiry, so `until` is ignored when this is decoded.
+        Delegation::Binding(role, names) => delegation::Kind::Binding(encode_binding(&Binding {
+            identity: identity.clone(),
+            role: *role,
+            names: names.clone(),
+            until: FOREVER,
+        })),
+        Delegation::Reinstatement => delegation::Kind::Reinstatement(stored::Blank {}),
+        Delegation::Group(group) => delegation::Kind::Group(group.to_string()),
+        Delegation::Credential(credential) => {
+            delegation::Kind::Credential(encode_credential(credential))
+        }
+    }
 }
 
 pub(in crate::codec) fn restore_former_login(
@@ -109,11 +110,7 @@ pub(in crate::codec) fn decode_credential(
     Ok(match required("credential", credential.kind)? {
         credential::Kind::Login(login) => Credential::Login(decode_login(login)?),
         credential::Kind::Session(key) => Credential::Session(decode_key(&key)?),
-        credential::Kind::Invitation(code) => {
-            Credential::Invitation(CodeDigest(decode_digest_bytes(&code)?))
-        }
-        credential::Kind::Token(digest) => {
-            Credential::Token(TokenDigest(decode_digest_bytes(&digest)?))
-        }
+        credential::Kind::Invitation(code) => Credential::Invitation(decode_code(&code)?),
+        credential::Kind::Token(digest) => Credential::Token(decode_token_digest(&digest)?),
     })
 }

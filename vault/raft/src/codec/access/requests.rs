@@ -9,6 +9,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored::{self, access_request_step};
 
 use super::decode_identity_name;
+use crate::codec::common::{variant_from_number, variant_to_number};
 use crate::codec::{CodecError, required};
 
 /// The on-disk number for each verdict.
@@ -80,15 +81,13 @@ fn decode_grant(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecEr
 }
 
 fn encode_decision(decision: &Decision) -> stored::Decision {
-    let row = VERDICTS.into_iter().find(|(verdict, _)| *verdict == decision.verdict);
     let decided_by = decision.decided_by.as_ref().map(ToString::to_string);
-    stored::Decision { verdict: row.expect("every verdict has a number").1, by: decided_by }
+    stored::Decision { verdict: variant_to_number(&VERDICTS, decision.verdict), by: decided_by }
 }
 
 fn decode_decision(decision: stored::Decision) -> Result<Decision, CodecError> {
-    let row = VERDICTS.into_iter().find(|(_, number)| *number == decision.verdict);
     Ok(Decision {
-        verdict: row.ok_or(CodecError::Range { field: "verdict" })?.0,
+        verdict: variant_from_number("verdict", &VERDICTS, decision.verdict)?,
         decided_by: decision.by.as_deref().map(decode_identity_name).transpose()?,
     })
 }

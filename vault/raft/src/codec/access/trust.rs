@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 
-use coffer_core::access::{
-    CodeDigest, Issuer, IssuerName, JwtEntry, JwtLogin, Network, Policy, Token, TokenDigest,
-};
+use coffer_core::access::{Issuer, IssuerName, JwtEntry, JwtLogin, Network, Policy, Token};
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
 
 use super::{
-    decode_digest_bytes, decode_identity_name, decode_identity_names, decode_key, decode_session,
-    encode_session,
+    decode_code, decode_identity_name, decode_identity_names, decode_key, decode_session,
+    decode_token_digest, encode_session,
 };
 use crate::codec::{CodecError, required};
 
@@ -75,7 +73,7 @@ pub(super) fn decode_entry(entry: stored::JwtLogIn) -> Result<JwtEntry, CodecErr
         session: decode_key(&entry.session)?,
         login: decode_login(&entry.login)?,
         groups: decode_identity_names(&entry.groups)?,
-        code: entry.code.map(|code| decode_digest_bytes(&code).map(CodeDigest)).transpose()?,
+        code: entry.code.as_deref().map(decode_code).transpose()?,
         newcomer: new_identity,
         is_by_device_flow: entry.is_by_device_flow,
     })
@@ -93,7 +91,7 @@ pub(super) fn encode_token(token: &Token) -> stored::AccessToken {
 pub(super) fn decode_token(token: stored::AccessToken) -> Result<Token, CodecError> {
     let networks: Result<_, _> = token.from.iter().map(|network| Network::parse(network)).collect();
     Ok(Token {
-        digest: TokenDigest(decode_digest_bytes(&token.digest)?),
+        digest: decode_token_digest(&token.digest)?,
         until: Timestamp::from_nanos(token.until),
         from: networks.map_err(|_| CodecError::Range { field: "network" })?,
         used_at: token.used_at.map(Timestamp::from_nanos),
