@@ -9,8 +9,7 @@ use coffer_core::keys::seal::DataKey;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_storage::dir::Dir;
 
-use super::CodecError;
-use super::machine::{View, ViewRestorer, push_records, write_snapshot};
+use super::machine::{View, push_records, write_snapshot};
 use super::types::{StoredMembership, sole_voter};
 
 /// An error for records that do not form a complete view.
@@ -19,22 +18,6 @@ use super::types::{StoredMembership, sole_voter};
 pub struct IncompleteError {
     pub found: u64,
     pub expected: u64,
-}
-
-/// A builder that rebuilds a view from its records.
-#[derive(Default)]
-pub struct ViewReader(ViewRestorer);
-
-impl ViewReader {
-    /// Adds the next record.
-    pub fn add_record(&mut self, record: &[u8]) -> Result<(), CodecError> {
-        self.0.add_record(record)
-    }
-
-    /// Returns the completed view.
-    pub fn finish(self) -> Result<View, IncompleteError> {
-        self.0.finish().map_err(|(found, expected)| IncompleteError { found, expected })
-    }
 }
 
 impl View {

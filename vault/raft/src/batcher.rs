@@ -40,11 +40,8 @@ struct QueuedProposal {
 
 impl QueuedProposal {
     fn is_from_team(&self) -> bool {
-        self.proposal
-            .0
-            .actor
-            .as_ref()
-            .is_some_and(|actor| matches!(actor.caller, Some(Caller::Remote | Caller::Operator)))
+        let caller = self.proposal.0.actor.as_ref().and_then(|actor| actor.caller);
+        matches!(caller, Some(Caller::Remote | Caller::Operator))
     }
 }
 
@@ -84,17 +81,18 @@ impl ProposalBatcher {
     }
 }
 
+/// Passes queued proposals to Raft, until the queue is closed or Raft stops.
 async fn submit_batches(
     raft: Raft<Types, Machine>,
     mut receiver: mpsc::Receiver<QueuedProposal>,
-    pending: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
 ) {
     let mut batch = Vec::new();
     while receiver.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        let in_flight = pending.load(Ordering::Relaxed);
-        if in_flight > batch.len() {
+        let waiting = in_flight.load(Ordering::Relaxed);
+        if waiting > batch.len() {
             // Let callers that are about to propose join this batch.
-            if in_flight >= BUSY_PROPOSALS && batch.iter().all(QueuedProposal::is_from_team) {
+            if waiting >= BUSY_PROPOSALS && batch.iter().all(QueuedProposal::is_from_team) {
                 sleep(LINGER).await;
             } else {
                 yield_now().await;
@@ -103,6 +101,7 @@ async fn submit_batches(
                 batch.push(queued);
             }
         }
+
         for QueuedProposal { proposal, responder } in batch.drain(..) {
             // Returning drops the responders, which tells waiting callers that Raft has stopped.
             if raft.client_write_ff(proposal, Some(responder)).await.is_err() {

@@ -38,10 +38,11 @@ use coffer_core::secret::{VersionLabelError, VersionLimitError};
 use coffer_proto::bound::{self, BoundError};
 use coffer_proto::stored;
 use coffer_service_spec::message::MessageError;
+use coffer_storage::log::Position;
 use prost::Message;
 use prost::bytes::Buf;
 
-use super::types::{Member, Membership, Payload, Proposal};
+use super::types::{LogId, Member, Membership, Payload, Proposal, log_id, position};
 
 pub(super) use command::{from_stored as command_from, to_stored as command_to};
 pub(super) use object::{decode_record, restore, snapshot_records, snapshot_start_record};
@@ -99,11 +100,8 @@ fn encode_level(level: Level) -> u32 {
 fn decode_level(stored: u32, version: &str, supported: Level) -> Result<Level, CodecError> {
     let required = Level(stored).max(Level::FIRST);
     if required > supported {
-        return Err(CodecError::NewerLevel {
-            needed: required,
-            supported,
-            version: version.to_owned(),
-        });
+        let version = version.to_owned();
+        return Err(CodecError::NewerLevel { needed: required, supported, version });
     }
     Ok(required)
 }
@@ -122,8 +120,17 @@ fn decode_digest(bytes: &[u8]) -> Result<Option<KeyDigest>, CodecError> {
 }
 
 /// Unwraps a required field.
-fn required<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
+pub(super) fn required<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Missing { field })
+}
+
+pub(super) fn encode_id(id: &LogId) -> stored::LogId {
+    let Position { term, node, index } = position(id);
+    stored::LogId { term, node, index }
+}
+
+pub(super) fn decode_id(stored::LogId { term, node, index }: stored::LogId) -> LogId {
+    log_id(Position { term, node, index })
 }
 
 /// Encodes an entry's payload.

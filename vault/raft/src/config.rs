@@ -11,6 +11,7 @@ pub(super) fn election_timeout(config: &Config) -> ElectionTimeout {
         .expect("the configuration was derived from a valid timeout")
 }
 
+/// Builds Raft's configuration, with all its timing derived from the election timeout.
 pub(super) fn config(cluster: &ClusterId, timeout: ElectionTimeout) -> Result<Config, String> {
     // The leader's lease starts when it sends the last heartbeat that a majority acknowledges,
     // which can be a whole interval before a stall.

@@ -22,8 +22,8 @@ use coffer_os::clock::Stamps;
 use coffer_os::entropy;
 use coffer_storage::dir::Dir;
 use coffer_storage::keys::Keys;
-use coffer_storage::log::{self, Fault, KeySwitchHandle, LogKey, TornTail, WriterHooks};
-use coffer_storage::watch::{DiskActivity, DiskState, DiskTimeouts, DiskWatch};
+use coffer_storage::log::{self, Fault, KeySwitchHandle, LogKey, TornTail};
+use coffer_storage::watch::{DiskState, DiskTimeouts, DiskWatch};
 use coffer_tls::Dialer;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
@@ -167,19 +167,16 @@ impl Consensus {
         let stamps = Arc::clone(&machine.stamps);
         let digests = machine.digests.clone();
 
+        // A conflict with the leader that was found before a restart still applies.
         let conflict = Conflict::load(Arc::clone(&options.log_location.mark.dir));
         let conflict = Arc::new(conflict.map_err(StartError::Conflict)?);
 
-        let entropy = Box::new(entropy::random::<32>);
-        let pulse = DiskActivity::default();
-        let hooks = WriterHooks { entropy, fault: options.on_fault, pulse };
-        let applied_index = machine.applied_index();
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = open_log(
             options.log_location,
             options.log_key,
             options.log_options,
-            hooks,
-            applied_index,
+            options.on_fault,
+            machine.applied_index(),
         )?;
         if let Some(applied) = &views.borrow().applied {
             log.set_vote_if_missing(applied);
@@ -191,6 +188,7 @@ impl Consensus {
 
         let election_timeout = options.election_timeout;
         let mut config = config(&options.cluster, election_timeout).map_err(StartError::Raft)?;
+        // A manager whose log conflicts with the cluster's must never lead it.
         config.enable_elect = conflict.index().is_none();
         let config = Arc::new(config);
 
@@ -222,6 +220,7 @@ impl Consensus {
             views: views.clone(),
         };
         tokio::spawn(run_housekeeping(housekeeping));
+        // Loading the snapshot and the log causes a brief peak in memory use.
         coffer_memory::sys::release_free_memory();
 
         let batcher = ProposalBatcher::start(raft.clone());
@@ -325,17 +324,24 @@ impl Consensus {
             return Err(ProposeError::DiskHangs { millis: since.elapsed().as_millis() });
         }
 
-        if !self.may_forward(&command) {
-            // The command cannot be forwarded, so there is no need to keep a copy for a retry.
-            let attempt = timeout_at(call_deadline(), self.propose_once(command)).await;
-            return match attempt {
-                Ok(Ok(applied)) => Ok(applied),
-                Ok(Err(AttemptError::Stopped)) => Err(ProposeError::Stopped),
-                Ok(Err(AttemptError::NotAccepted)) => Err(self.no_response_error()),
-                Ok(Err(AttemptError::Unknown)) | Err(_) => Err(ProposeError::Unknown),
-            };
+        if self.may_forward(&command) {
+            return self.propose_with_retries(command).await;
         }
 
+        // The command cannot be forwarded, so there is no need to keep a copy for a retry.
+        match timeout_at(call_deadline(), self.propose_once(command)).await {
+            Ok(Ok(applied)) => Ok(applied),
+            Ok(Err(AttemptError::Stopped)) => Err(ProposeError::Stopped),
+            Ok(Err(AttemptError::NotAccepted)) => Err(self.no_response_error()),
+            Ok(Err(AttemptError::Unknown)) | Err(_) => Err(ProposeError::Unknown),
+        }
+    }
+
+    /// Proposes a command until it is applied, a retry would be unsafe, or the call times out.
+    async fn propose_with_retries(
+        &self,
+        command: Arc<Command>,
+    ) -> Result<(u64, Outcome), ProposeError> {
         let deadline = call_deadline();
         let mut may_be_applied = false;
         loop {
@@ -373,13 +379,15 @@ impl Consensus {
         }
     }
 
+    /// Tries once to commit a command: locally if this is the leader, or else by forwarding.
     async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), AttemptError> {
         if members::has_lost_quorum(&self.raft) {
             // A command accepted now could be applied long after the caller has given up.
             return Err(AttemptError::NotAccepted);
         }
 
-        let retry_command = self.may_forward(&command).then(|| Arc::clone(&command));
+        // The batcher consumes the command, so keep a handle in case this is not the leader.
+        let forwardable = self.may_forward(&command).then(|| Arc::clone(&command));
         let result = self.batcher.write(Proposal(command)).await;
         let leader = match result.map_err(|_: RaftStopped| AttemptError::Stopped)? {
             Ok(response) => {
@@ -396,7 +404,7 @@ impl Consensus {
             // Leadership may have been lost after the command was appended to the log.
             return Err(AttemptError::Unknown);
         };
-        let Some(command) = retry_command else { return Err(AttemptError::NotAccepted) };
+        let Some(command) = forwardable else { return Err(AttemptError::NotAccepted) };
 
         // Box the RPC future. Otherwise it would add kilobytes to every proposal, even on the
         // leader.
@@ -415,13 +423,8 @@ impl Consensus {
         // membership entry, which lists only the cluster's first manager.
         let local_id = *self.raft.node_id();
         let is_alone = self.raft.with_raft_state(move |state| {
-            state
-                .membership_state
-                .effective()
-                .membership()
-                .nodes()
-                .map(|(id, _)| *id)
-                .eq([local_id])
+            let membership = state.membership_state.effective().membership();
+            membership.nodes().map(|(id, _)| *id).eq([local_id])
         });
         match is_alone.await {
             Ok(true) => self.wait_until_leader().await,
@@ -547,28 +550,38 @@ impl Consensus {
     /// Returns the Raft status as seen by this manager.
     pub fn raft_status(&self) -> RaftStatus {
         let mut raft_status = members::raft_status(&self.raft);
-        let silent_millis = match (raft_status.is_leader, raft_status.members.len()) {
-            (true, 1) => 0,
-            (true, _) => raft_status.millis_since_quorum.unwrap_or(u64::MAX),
-            (false, _) => self.rpc_handler.leader_contact.elapsed_millis(),
+        // How long it has been since the leader was known to be alive. A leader knows that from
+        // its majority's responses, which it does not need if it is alone.
+        let silent_millis = if !raft_status.is_leader {
+            self.rpc_handler.leader_contact.elapsed_millis()
+        } else if raft_status.members.len() == 1 {
+            0
+        } else {
+            raft_status.millis_since_quorum.unwrap_or(u64::MAX)
         };
 
         // Raft keeps reporting a leader long after it has gone.
         let silent_millis_max = self.election_timeout().scale_ms(LEADER_SILENT_MS);
-        raft_status.leader = raft_status.leader.filter(|_| silent_millis < silent_millis_max);
+        if silent_millis >= silent_millis_max {
+            raft_status.leader = None;
+        }
 
         if *self.leads.borrow() {
-            // A member that never responded to this leader counts as silent since the election.
-            let leading_millis = self.leader_since.elapsed_millis();
-            for member in &mut raft_status.members {
-                member.silent_millis.get_or_insert(leading_millis);
-                let is_behind = member.raft_id != *self.raft.node_id()
-                    && member.matched < Some(raft_status.last_index);
-                member.stuck_millis =
-                    is_behind.then(|| self.peers.followers.stuck_millis(member.raft_id)).flatten();
-            }
+            self.add_follower_progress(&mut raft_status);
         }
         raft_status
+    }
+
+    /// Records how long each member has been silent or stuck, which only the leader knows.
+    fn add_follower_progress(&self, status: &mut RaftStatus) {
+        // A member that never responded to this leader counts as silent since the election.
+        let leading_millis = self.leader_since.elapsed_millis();
+        for member in &mut status.members {
+            member.silent_millis.get_or_insert(leading_millis);
+            if member.raft_id != *self.raft.node_id() && member.matched < Some(status.last_index) {
+                member.stuck_millis = self.peers.followers.stuck_millis(member.raft_id);
+            }
+        }
     }
 
     pub fn election_timeout(&self) -> ElectionTimeout {

@@ -138,6 +138,7 @@ impl Events {
             return Ok((events, cursor));
         };
 
+        // If the limit cut off some events of the last index, resume in the middle of that index.
         let is_split = ring.events.get(end).is_some_and(|next| next.index == last);
         let next = if is_split {
             let index = last.saturating_sub(1);

@@ -84,6 +84,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
     let mut next_verification = Instant::now();
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut bytes_at_snapshot = 0;
     let mut was_long = false;
     let mut requested_purge = 0;
@@ -96,6 +97,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
 
         let appended = log.appended_bytes();
         let interval_bytes = snapshot_interval_bytes(views.borrow().state.memory_bytes());
+        // A larger state has a longer interval, which fills more segments.
         let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / segment_bytes;
         let segments = saturate::<u64>(log.segments());
         let is_long = segments > SEGMENTS_MAX.saturating_add(extra_segments);
@@ -109,6 +111,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
         is_due |= is_long && (!was_long || is_refilled);
         was_long = is_long;
 
+        // A follower may have rejected the snapshot because the local copy is damaged.
         peers.followers.observe(&members::raft_status(&raft));
         if Instant::now() >= next_verification
             && let Some((snapshot, reason)) = peers.followers.take_rejection()

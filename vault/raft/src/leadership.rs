@@ -65,13 +65,12 @@ pub(super) async fn step_down_on_disk_hang(
         if disk.wait_for(|state| matches!(state, DiskState::Hangs { .. })).await.is_err() {
             return;
         }
+
         while matches!(*disk.borrow(), DiskState::Hangs { .. }) && is_current_leader(&raft) {
             let candidates = candidates(&raft, &peers.followers, &[]);
             let next = successor(&candidates);
-            if next
-                .and_then(|next| next.fitness)
-                .is_some_and(|fitness| !fitness.has_responsive_disk)
-            {
+            let fitness = next.and_then(|next| next.fitness);
+            if fitness.is_some_and(|fitness| !fitness.has_responsive_disk) {
                 // No voter would do better.
                 sleep(RETRY_DELAY).await;
             } else if !hand_over(&raft, &peers, next, ElectionReason::HungDisk).await {
@@ -81,6 +80,8 @@ pub(super) async fn step_down_on_disk_hang(
                 sleep(RETRY_DELAY).await;
             }
         }
+
+        // Heartbeats stay off until the disk recovers, even if this manager no longer leads.
         if disk.wait_for(|state| !matches!(state, DiskState::Hangs { .. })).await.is_err() {
             return;
         }

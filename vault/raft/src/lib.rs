@@ -27,14 +27,14 @@ mod types;
 /// The log target that openraft uses.
 pub const LOG_TARGET: &str = "openraft";
 
-pub use adopt::{IncompleteError, ViewReader, adopt};
+pub use adopt::{IncompleteError, adopt};
 pub use codec::CodecError;
 pub use codec::audit::{decode_report as audit_report_from, encode_report as audit_report_to};
 pub use consensus::{Consensus, ConsensusOptions, ProposeError};
 pub use deadline::with_call_deadline;
 pub use digests::Digests;
 pub use history::LogTip;
-pub use machine::{RestoreError, View};
+pub use machine::{RestoreError, View, ViewReader};
 pub use members::{MemberChange, MemberChangeError, MemberStatus, RaftStatus};
 pub use network::{RpcHandler, decode_data_keys, decode_tip, encode_data_keys, encode_tip};
 pub use reads::Freshness;

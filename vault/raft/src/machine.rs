@@ -6,7 +6,6 @@ use std::{fmt, io};
 
 use coffer_audit::{Audit, RemovedObject};
 use coffer_core::audit::ClusterAction;
-use coffer_core::audit::attribution::Attribution;
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::id::{ClusterId, ObjectId};
 use coffer_core::keys::seal::{DataKey, Epoch};
@@ -24,7 +23,6 @@ use coffer_proto::stored::snapshot_record::Record;
 use coffer_storage::dir::{self, Dir, FileReader};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::keys::Keys;
-use coffer_storage::log::Position;
 use coffer_storage::snapshot::{SnapshotError, SnapshotWriter, read_records};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -33,12 +31,12 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
-use super::codec::{self, CodecError};
+use super::adopt::IncompleteError;
+use super::codec::{self, CodecError, decode_id, encode_id};
 use super::digests::Digests;
 use super::events::Events;
 use super::types::{
-    ApplyResponse, Entry, LogId, SnapshotMeta, StampedId, StoredMembership, Types, log_id,
-    member_list, position,
+    ApplyResponse, Entry, LogId, SnapshotMeta, StampedId, StoredMembership, Types, member_list,
 };
 
 /// The suffix of snapshot files. Names start with the last index, so the newest sorts last.
@@ -85,10 +83,6 @@ pub(crate) struct DraftFile {
 impl DraftFile {
     pub(crate) fn new(dir: &Arc<dyn Dir>, name: String) -> Arc<Self> {
         Arc::new(Self { folder: Arc::clone(dir), name })
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        &self.name
     }
 }
 
@@ -157,12 +151,8 @@ type NewestSnapshot = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 impl Machine {
     /// Loads the newest snapshot, if there is one.
     pub(super) fn restore(context: SnapshotContext) -> Result<Self, RestoreError> {
-        let io_error = |name: &str| {
-            let name = name.to_owned();
-            move |source| RestoreError::Io { name, source }
-        };
-
         let names = context.folder.names().map_err(io_error("the directory"))?;
+        // A draft is left over from a write or a transfer that was interrupted.
         for draft in names.iter().filter(|name| name.ends_with(DRAFT_SUFFIX)) {
             context.folder.remove(draft).map_err(io_error(draft))?;
         }
@@ -313,9 +303,12 @@ impl View {
         (indexes, epochs, state.lock_version(), state.pending_actions())
     }
 
+    /// Applies an entry, and returns its outcome if it is a command.
     fn apply(&mut self, entry: Entry, effects: &mut ApplyEffects) -> Option<Outcome> {
         let id = entry.log_id;
         let leader = id.committed_leader_id();
+
+        // Remember each leader's first entry and first command, for comparing logs later.
         let previous = self.applied.replace(id);
         if previous.is_none_or(|previous| previous.committed_leader_id() != leader) {
             push_latest(&mut self.term_starts, id);
@@ -352,66 +345,52 @@ impl View {
         let actor = command.actor.clone();
         let is_purge = command.action.purges_deleted();
 
-        let is_requested = actor.is_some()
-            || matches!(
-                command.action,
-                Action::Secret(SecretAction::EndCanary(_) | SecretAction::Rotation(_))
-            );
-        let mut touched =
-            if is_requested || is_purge { command.action.objects() } else { Vec::new() };
-        if let Action::Access(step) = &command.action {
-            touched.extend(self.state.client_secrets_sent_by(step));
-        }
-
-        let named_versions = command.action.versions();
+        // The command is consumed when it is applied, so collect what the audit record needs first.
+        let touched = audited_objects(&self.state, &command);
+        let mut versions = command.action.versions();
         let activates = matches!(
             command.action,
             Action::Secret(SecretAction::Activate(..) | SecretAction::Rollback(..))
         );
-
         // Ending a canary has no caller, so the record counts toward the audit quota of the user
         // who started the canary.
-        let canary_id = touched.first().filter(|_| actor.is_none());
-        let author =
-            canary_id.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
+        let canary_author = match touched.first() {
+            Some(id) if actor.is_none() => self.state.canary_author(*id).map(ToString::to_string),
+            _ => None,
+        };
 
         let issued_before = self.state.issued().count();
-        let Applied { outcome, events, attribution, audit_kind } = self.state.apply(index, command);
+        let Applied { outcome, events, mut attribution, audit_kind } =
+            self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
+        let is_refused = matches!(outcome, Outcome::Refused(_));
 
-        // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
         let canary = changes.find(|change| change.attribute == Change::CANARY);
-        let needs_audit = !issued.is_empty() || canary.is_some() || attribution.is_some();
-        let kind = match (audit_kind, canary) {
-            _ if matches!(outcome, Outcome::Refused(_)) => ClusterAction::Other,
-            (Some(kind), _) => kind,
-            (None, Some(_)) => ClusterAction::Canary,
-            (None, None) if !issued.is_empty() => ClusterAction::CertificateIssued,
-            (None, None) => ClusterAction::Other,
-        };
-        if let Some(mut actor) = actor.or_else(|| needs_audit.then_some(Actor::CLUSTER)) {
+        if let Some(change) = canary {
+            let attribution = attribution.get_or_insert_default();
+            attribution.detail = format!("canary {}", change.new);
+            if let Some(author) = canary_author {
+                attribution.identity = author;
+            }
+        }
+
+        // Also audit certificates issued without a client call, and the end of a canary.
+        if actor.is_some() || attribution.is_some() || !issued.is_empty() {
+            let mut actor = actor.unwrap_or(Actor::CLUSTER);
             if actor.call == Actor::CLUSTER.call {
+                let kind = match audit_kind {
+                    _ if is_refused => ClusterAction::Other,
+                    Some(kind) => kind,
+                    None if canary.is_some() => ClusterAction::Canary,
+                    None if !issued.is_empty() => ClusterAction::CertificateIssued,
+                    None => ClusterAction::Other,
+                };
                 actor.call = kind.number();
             }
-
-            let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
-                touched.iter().map(|id| activated_version(&self.state, *id)).collect()
-            } else {
-                named_versions
-            };
-            let attribution = match canary {
-                Some(change) => {
-                    let detail = format!("canary {}", change.new);
-                    let existing = attribution.unwrap_or_default();
-                    Some(Attribution {
-                        detail,
-                        identity: author.unwrap_or(existing.identity),
-                        ..existing
-                    })
-                }
-                None => attribution,
-            };
+            if activates && !is_refused {
+                versions = touched.iter().map(|id| activated_version(&self.state, *id)).collect();
+            }
 
             effects.audited.push(coffer_audit::Record {
                 index,
@@ -426,13 +405,33 @@ impl View {
         }
 
         // Watchers were notified of the removal earlier, and the names may be in use again.
-        effects.events.extend(events.into_iter().filter(|_| !is_purge));
+        if !is_purge {
+            effects.events.extend(events);
+        }
         outcome
     }
 
     pub(crate) fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
+}
+
+/// Returns the objects that a command's audit record lists. Of the cluster's own commands, only
+/// purges and the steps of canaries and rotations list theirs.
+fn audited_objects(state: &State, command: &Command) -> Vec<ObjectId> {
+    let action = &command.action;
+    let lists_objects = command.actor.is_some()
+        || action.purges_deleted()
+        || matches!(action, Action::Secret(SecretAction::EndCanary(_) | SecretAction::Rotation(_)));
+    let mut objects = if lists_objects { action.objects() } else { Vec::new() };
+    if let Action::Access(step) = action {
+        objects.extend(state.client_secrets_sent_by(step));
+    }
+    objects
+}
+
+fn io_error(name: &str) -> impl FnOnce(io::Error) -> RestoreError {
+    move |source| RestoreError::Io { name: name.to_owned(), source }
 }
 
 /// Appends an item, and drops the oldest ones beyond `TERM_STARTS_KEPT`.
@@ -473,7 +472,9 @@ impl RaftStateMachine<Types> for Machine {
             if compares_states {
                 self.digests.request_digest(self.published.borrow().clone());
             }
-            responses.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
+            if let Some(responder) = responder {
+                responses.push((responder, ApplyResponse(outcome)));
+            }
         }
 
         self.context.audit.record_applied(effects.audited);
@@ -500,6 +501,7 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMeta,
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
+        // Dropping the draft would remove the received file, so keep it until the end.
         let SnapshotFile { folder: dir, name: received_name, draft: _draft, view: decoded } =
             snapshot;
         let ring = self.context.keys.ring();
@@ -597,10 +599,10 @@ pub(super) fn push_records(
     mut emit: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
     let start = stored::SnapshotStart {
-        last: view.applied.as_ref().map(stored_id),
-        term_starts: view.term_starts.iter().map(stored_id).collect(),
+        last: view.applied.as_ref().map(encode_id),
+        term_starts: view.term_starts.iter().map(encode_id).collect(),
         first_commands: view.first_commands.iter().copied().map(StampedId::encode).collect(),
-        membership_at: view.membership.log_id().as_ref().map(stored_id),
+        membership_at: view.membership.log_id().as_ref().map(encode_id),
         membership: Some(codec::encode_membership(view.membership.membership())),
         ..codec::snapshot_start_record(&view.state)
     };
@@ -651,23 +653,25 @@ pub(crate) fn read_view(
     cluster: ClusterId,
 ) -> Result<View, RestoreError> {
     let reader = FileReader::new(dir, name);
-    let mut restorer = ViewRestorer::default();
+    let mut view_reader = ViewReader::default();
     let mut decode_error = None;
     let result = read_records(name, reader, ring, cluster, |record| {
-        restorer.add_record(record).map_err(|source| decode_error = Some(source)).ok()
+        view_reader.add_record(record).map_err(|source| decode_error = Some(source)).ok()
     });
+
+    let name = name.to_owned();
     if let Some(source) = decode_error {
-        return Err(RestoreError::Record { name: name.to_owned(), source });
+        return Err(RestoreError::Record { name, source });
     }
     result?;
     let incomplete =
-        |(found, expected)| RestoreError::Incomplete { name: name.to_owned(), found, expected };
-    restorer.finish().map_err(incomplete)
+        |IncompleteError { found, expected }| RestoreError::Incomplete { name, found, expected };
+    view_reader.finish().map_err(incomplete)
 }
 
 /// A view that is being restored from snapshot records.
 #[derive(Default)]
-pub(super) struct ViewRestorer {
+pub struct ViewReader {
     state: StateBuilder,
     applied: Option<LogId>,
     term_starts: Vec<LogId>,
@@ -677,18 +681,18 @@ pub(super) struct ViewRestorer {
     expected: Option<u64>,
 }
 
-impl ViewRestorer {
+impl ViewReader {
     /// Decodes and restores the next record.
-    pub(super) fn add_record(&mut self, record: &[u8]) -> Result<(), CodecError> {
+    pub fn add_record(&mut self, record: &[u8]) -> Result<(), CodecError> {
         self.restore_record(codec::decode_record(record)?)
     }
 
-    /// Returns the view, or the actual and expected record counts if they differ.
-    pub(super) fn finish(self) -> Result<View, (u64, u64)> {
+    /// Returns the view, provided that it has as many records as its end marker says.
+    pub fn finish(self) -> Result<View, IncompleteError> {
         let found = self.records;
         let expected = self.expected.unwrap_or(u64::MAX);
         if found != expected {
-            return Err((found, expected));
+            return Err(IncompleteError { found, expected });
         }
         let Self { state, applied, term_starts, first_commands, membership, .. } = self;
         Ok(View {
@@ -700,15 +704,15 @@ impl ViewRestorer {
         })
     }
 
+    /// Restores one record. The start and end markers do not count toward the expected number.
     fn restore_record(&mut self, record: Record) -> Result<(), CodecError> {
         match record {
             Record::Start(start) => {
-                self.applied = start.last.map(|id| log_id(decode_position(id)));
-                self.term_starts =
-                    start.term_starts.iter().map(|id| log_id(decode_position(*id))).collect();
+                self.applied = start.last.map(decode_id);
+                self.term_starts = start.term_starts.iter().copied().map(decode_id).collect();
                 let first_commands = start.first_commands.iter().copied().map(StampedId::decode);
                 self.first_commands = first_commands.collect::<Result<_, _>>()?;
-                let membership_id = start.membership_at.map(|id| log_id(decode_position(id)));
+                let membership_id = start.membership_at.map(decode_id);
                 let membership = codec::decode_membership(start.membership.clone())?;
                 self.membership = StoredMembership::new(membership_id, membership);
                 codec::restore(Record::Start(start), &mut self.state)
@@ -727,20 +731,11 @@ impl ViewRestorer {
 
 impl StampedId {
     pub(crate) fn encode(self) -> stored::StampedId {
-        stored::StampedId { id: Some(stored_id(&self.id)), stamp_ns: self.stamp.nanos() }
+        stored::StampedId { id: Some(encode_id(&self.id)), stamp_ns: self.stamp.nanos() }
     }
 
     pub(crate) fn decode(encoded: stored::StampedId) -> Result<Self, CodecError> {
         let id = encoded.id.ok_or(CodecError::Missing { field: "the command's ID" })?;
-        Ok(Self { id: log_id(decode_position(id)), stamp: Timestamp::from_nanos(encoded.stamp_ns) })
+        Ok(Self { id: decode_id(id), stamp: Timestamp::from_nanos(encoded.stamp_ns) })
     }
-}
-
-fn stored_id(id: &LogId) -> stored::LogId {
-    let Position { term, node, index } = position(id);
-    stored::LogId { term, node, index }
-}
-
-fn decode_position(id: stored::LogId) -> Position {
-    Position { term: id.term, node: id.node, index: id.index }
 }

@@ -248,13 +248,15 @@ fn is_only_voter(raft: &Raft<Types, Machine>, members: &StoredMembership) -> boo
     members.membership().voter_ids().eq([*raft.node_id()])
 }
 
+/// Converts Raft's metrics. `Consensus::raft_status` adds what Raft itself does not track.
 pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
     // Clone immediately, because the borrow blocks Raft's core.
     let metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let before = membership.get_joint_config().first().cloned().unwrap_or_default();
-    let next = membership.get_joint_config().last().cloned().unwrap_or_default();
+    // During a change there are two sets of voters: the old one and the new one.
+    let old_voters = membership.get_joint_config().first().cloned().unwrap_or_default();
+    let new_voters = membership.get_joint_config().last().cloned().unwrap_or_default();
     let heartbeats = metrics.heartbeat.clone().unwrap_or_default();
     let matched = metrics.replication.clone().unwrap_or_default();
 
@@ -264,8 +266,8 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         addr: member.addr.clone(),
         keys: member.keys.clone(),
         is_voter: voters.contains(id),
-        is_losing_vote: voters.contains(id) && !next.contains(id),
-        is_gaining_vote: voters.contains(id) && !before.contains(id),
+        is_losing_vote: voters.contains(id) && !new_voters.contains(id),
+        is_gaining_vote: voters.contains(id) && !old_voters.contains(id),
         matched: matched.get(id).copied().flatten().map(|id| id.index()),
         stuck_millis: None,
         silent_millis: heartbeats
@@ -308,6 +310,7 @@ pub(super) async fn change(
         return Err(MemberChangeError::Busy);
     }
 
+    // A change of voters takes two entries, and the second must directly follow the first.
     if let MemberChange::SetVoters(voters) = &change
         && let Some(joint) = joint_membership(current.membership(), voters)?
     {
@@ -324,7 +327,9 @@ pub(super) async fn change(
         MemberChange::RemoveLearner(raft_id) => ChangeMembers::RemoveNodes([raft_id].into()),
     };
     let preconditions = [Precondition::LastMembershipLogId { last_membership_log_id }];
-    raft.change_membership_if(change, false, preconditions).await.map(drop).map_err(change_error)
+    let keeps_removed_voters = false;
+    let result = raft.change_membership_if(change, keeps_removed_voters, preconditions).await;
+    result.map(drop).map_err(change_error)
 }
 
 /// Returns the joint membership that leads to `voters`, or `None` if a change is in progress.

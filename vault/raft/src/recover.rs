@@ -57,6 +57,7 @@ impl Store {
 
         let mut log = open_log(log_location, log_key, log_options)?;
 
+        // Apply every entry, committed or not: this log may be the only copy that is left.
         let mut next_index = machine.applied_index().map_or(0, |index| index.saturating_add(1));
         let mut effects = ApplyEffects::default();
         loop {
@@ -90,19 +91,11 @@ impl SalvagedState {
     /// are part of the snapshot, so that a crash cannot leave the old cluster's manager records in
     /// the new cluster.
     fn fence_others(&mut self, id: NodeId, raft_id: u64, key: KeyPin) -> Option<ListedManager> {
-        let admit = Action::Node(NodeAction::ChangeRaftPeer(
-            id,
-            raft_id,
-            RaftPeerChange::Admit { replaces: None, key },
-        ));
-        for action in [Action::Cluster(ClusterAction::ForceNewCluster(id)), admit] {
-            let command = Command {
-                at: self.at,
-                era: self.view.state.time_history().era,
-                request: None,
-                actor: None,
-                action,
-            };
+        let admit =
+            NodeAction::ChangeRaftPeer(id, raft_id, RaftPeerChange::Admit { replaces: None, key });
+        for action in [Action::Cluster(ClusterAction::ForceNewCluster(id)), Action::Node(admit)] {
+            let era = self.view.state.time_history().era;
+            let command = Command { at: self.at, era, request: None, actor: None, action };
             if self.view.state.apply(self.last_index, command).outcome != Outcome::Done {
                 return None;
             }

@@ -3,9 +3,11 @@
 use std::io;
 
 use coffer_core::number::saturate;
+use coffer_os::entropy;
 use coffer_storage::log::{
-    self, KeySwitchHandle, LogError, LogKey, LogReader, TornTail, WriterHooks,
+    self, Fault, KeySwitchHandle, LogError, LogKey, LogReader, TornTail, WriterHooks,
 };
+use coffer_storage::watch::DiskActivity;
 
 use super::machine::RestoreError;
 use super::store::{EntryError, LogStore, decode_entry};
@@ -51,7 +53,7 @@ pub(super) fn open_log(
     location: log::LogLocation,
     key: LogKey,
     options: log::Options,
-    hooks: WriterHooks,
+    on_fault: Box<dyn FnOnce(Fault) + Send>,
     applied: Option<u64>,
 ) -> Result<OpenedLog, StartError> {
     let mut unapplied_bytes = 0;
@@ -62,8 +64,10 @@ pub(super) fn open_log(
             decode_error = decode_error.take().or_else(|| decode_entry(position, bytes).err());
         }
     };
-    let opened = log::open_with(location, key, options, hooks, &mut visit);
-    let (mut recovered, writer) = opened?;
+    let entropy = Box::new(entropy::random::<32>);
+    let hooks = WriterHooks { entropy, fault: on_fault, pulse: DiskActivity::default() };
+    let (mut recovered, writer) = log::open_with(location, key, options, hooks, &mut visit)?;
+
     if let Some(decode_error) = decode_error {
         return Err(decode_error.into());
     }

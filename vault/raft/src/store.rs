@@ -161,11 +161,8 @@ impl LogStore {
         let (sender, flushed) = tokio::sync::oneshot::channel::<()>();
         {
             let mut cache = self.0.cache.lock();
-            let Some(committed) = cache.committed.filter(|_| cache.committed_unwritten) else {
-                return;
-            };
-            cache.committed_unwritten = false;
-            let records = vec![Record::Committed(position(&committed))];
+            let Some(commit_record) = cache.take_commit_record() else { return };
+            let records = vec![commit_record];
             let on_flush = Box::new(move |_| drop(sender));
             self.0.writer.submit(Submission { records, done: Some(on_flush) });
         }
@@ -215,7 +212,9 @@ impl LogStore {
 
         // Append the cached entries only if the read is unlimited and the disk read was complete.
         // Otherwise, the caller requests the rest later.
-        if bytes_max == usize::MAX && as_u64(entries.len()) == from_disk.end - from_disk.start {
+        if bytes_max == usize::MAX
+            && saturate::<u64>(entries.len()) == from_disk.end - from_disk.start
+        {
             entries.extend(cached);
         }
         Ok(entries)
@@ -307,17 +306,17 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let mut records = Vec::new();
         let mut cache = self.0.cache.lock();
-        if let Some(committed) = cache.committed.filter(|_| cache.committed_unwritten) {
-            records.push(Record::Committed(position(&committed)));
-            cache.committed_unwritten = false;
+        if let Some(commit_record) = cache.take_commit_record() {
+            records.push(commit_record);
         }
 
+        // Number this append, so that its entries stay cached until they can be read from disk.
         cache.appends += 1;
         let append = cache.appends;
         for entry in entries {
             let payload = encode_payload(&entry.payload);
             let bytes = payload.len();
-            self.0.appended.fetch_add(as_u64(bytes), Ordering::Relaxed);
+            self.0.appended.fetch_add(saturate(bytes), Ordering::Relaxed);
             records.push(Record::Entry(position(&entry.log_id), payload));
             cache.append(CachedEntry { entry, bytes, append });
         }
@@ -362,6 +361,13 @@ impl RaftLogStorage<Types> for LogStore {
 }
 
 impl Cache {
+    /// Returns the record of the commit index if it is unwritten. The caller must write it.
+    fn take_commit_record(&mut self) -> Option<Record> {
+        let committed = self.committed?;
+        std::mem::take(&mut self.committed_unwritten)
+            .then(|| Record::Committed(position(&committed)))
+    }
+
     /// Appends the next log entry.
     fn append(&mut self, cached: CachedEntry) {
         let id = cached.entry.log_id;
@@ -425,8 +431,4 @@ fn encode_vote(vote: &Vote) -> log::Vote {
 fn decode_vote(vote: log::Vote) -> Vote {
     let log::Vote { term, node, committed } = vote;
     if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) }
-}
-
-fn as_u64(bytes: usize) -> u64 {
-    u64::try_from(bytes).expect("sizes fit in 64 bits")
 }

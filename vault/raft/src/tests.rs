@@ -37,11 +37,11 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, StorageError};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::adopt::{ViewReader, adopt};
+use super::adopt::adopt;
 use super::codec::tests::{create_cluster, sealed};
 use super::conflict::LeaderLog;
 use super::consensus::{Consensus, ConsensusOptions, ProposeError};
-use super::machine::{ApplyEffects, Machine, SnapshotContext, SnapshotFile};
+use super::machine::{ApplyEffects, Machine, SnapshotContext, SnapshotFile, ViewReader};
 use super::members::MemberChange;
 use super::store::LogStore;
 use super::types::{Entry, Payload, Proposal, StampedId, Types, Vote, log_id};

@@ -33,7 +33,7 @@ use super::common::{
 use super::new_value::{
     decode_new_object, decode_new_version, encode_new_object, encode_new_version,
 };
-use super::node::{self, decode_node, encode_node, required_node};
+use super::node::{self, decode_node, encode_node};
 use super::object::{decode_cluster, decode_unlock_key, encode_cluster, encode_unlock_key};
 use super::{
     CodecError, access, acme, audit, backup, consul_kv, decode_digest, decode_level, delivery,
@@ -224,7 +224,7 @@ fn encode_node_action(action: &NodeAction) -> Stored {
         }
         NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         NodeAction::Reenroll(id, until_secs) => {
-            Stored::Reenroll(node::encode_reenroll(*id, *until_secs))
+            Stored::Reenroll(stored::Reenroll { id: id.to_string(), until_secs: *until_secs })
         }
         NodeAction::ChangeRaftPeer(id, raft_id, step) => {
             Stored::ChangeRaftPeer(raft_peer::encode_change(*id, *raft_id, *step))
@@ -233,7 +233,9 @@ fn encode_node_action(action: &NodeAction) -> Stored {
         NodeAction::Confirm(id, attributes) => {
             Stored::ConfirmNode(node::encode_confirmation(*id, attributes))
         }
-        NodeAction::Remove(id, force) => Stored::RemoveNode(node::encode_removal(*id, *force)),
+        NodeAction::Remove(id, force) => {
+            Stored::RemoveNode(stored::RemoveNode { id: id.to_string(), force: *force })
+        }
         NodeAction::Report(reports) => Stored::ReportNodes(node::encode_reports(reports)),
     }
 }
@@ -246,7 +248,9 @@ fn encode_keys_action(action: &KeysAction) -> Stored {
         KeysAction::Reseal(values) => {
             Stored::Reseal(stored::Reseal { values: values.iter().map(encode_resealed).collect() })
         }
-        KeysAction::SetAutolock(key) => Stored::SetAutolock(encode_autolock(key.as_ref())),
+        KeysAction::SetAutolock(key) => {
+            Stored::SetAutolock(stored::SetAutolock { unlock_key: key.as_ref().map(encode_sealed) })
+        }
         KeysAction::RotateUnlockKey(key) => Stored::RotateUnlockKey(encode_sealed(key)),
         KeysAction::ActivateUnlockKey(key) => Stored::ActivateUnlockKey(encode_unlock_key(key)),
     }
@@ -258,7 +262,9 @@ fn encode_cluster_action(action: &ClusterAction) -> Stored {
             cluster: Some(encode_cluster(&initial.cluster)),
             node: Some(encode_node(&initial.node)),
         }),
-        ClusterAction::RaiseLevel(raise) => Stored::RaiseLevel(encode_raise(raise)),
+        ClusterAction::RaiseLevel(RaiseLevel { level, version }) => {
+            Stored::RaiseLevel(stored::RaiseLevel { level: level.0, version: version.clone() })
+        }
         ClusterAction::ForceNewCluster(id) => Stored::ForceNewCluster(id.to_string()),
         ClusterAction::RotateToken(role, sealed) => {
             Stored::RotateToken(node::encode_token(*role, sealed))
@@ -344,16 +350,8 @@ fn decode_use_key(key: stored::UseKey) -> Result<UseEpoch, CodecError> {
     Ok(UseEpoch { epoch, digest, fulfils: key.fulfils })
 }
 
-fn encode_raise(raise: &RaiseLevel) -> stored::RaiseLevel {
-    stored::RaiseLevel { level: raise.level.0, version: raise.version.clone() }
-}
-
 fn decode_autolock(change: stored::SetAutolock) -> Result<Option<Sealed>, CodecError> {
     change.unlock_key.map(|key| decode_sealed(Some(key))).transpose()
-}
-
-fn encode_autolock(key: Option<&Sealed>) -> stored::SetAutolock {
-    stored::SetAutolock { unlock_key: key.map(encode_sealed) }
 }
 
 /// Decodes a command. Fails if it requires a feature level higher than `supported`.
@@ -487,7 +485,7 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::CreateCluster(initial) => {
             Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
                 cluster: decode_cluster(required("cluster", initial.cluster)?)?,
-                node: required_node(initial.node)?,
+                node: decode_node(required("node", initial.node)?)?,
             })))
         }
         Stored::RaiseLevel(raise) => {

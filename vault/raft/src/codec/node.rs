@@ -242,10 +242,6 @@ pub(super) fn encode_manager_description(
     stored::DescribeManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
 }
 
-pub(super) fn encode_reenroll(id: NodeId, until_secs: u64) -> stored::Reenroll {
-    stored::Reenroll { id: id.to_string(), until_secs }
-}
-
 pub(super) fn decode_manager_description(
     description: stored::DescribeManager,
 ) -> Result<Action, CodecError> {
@@ -277,10 +273,6 @@ pub(super) fn decode_update(update: stored::UpdateNode) -> Result<NodeUpdate, Co
     })
 }
 
-pub(super) fn encode_removal(id: NodeId, force: bool) -> stored::RemoveNode {
-    stored::RemoveNode { id: id.to_string(), force }
-}
-
 pub(super) fn encode_token(role: Role, sealed: &Sealed) -> stored::RotateToken {
     stored::RotateToken { role: encode_role(role), sealed: Some(encode_sealed(sealed)) }
 }
@@ -297,8 +289,4 @@ pub(crate) fn decode_report(
     report: stored::NodeReport,
 ) -> Result<(NodeId, NodeStatus), CodecError> {
     Ok((NodeId::parse(&report.id)?, decode_status(report.status)?))
-}
-
-pub(super) fn required_node(node: Option<stored::Node>) -> Result<Node, CodecError> {
-    decode_node(required("node", node)?)
 }

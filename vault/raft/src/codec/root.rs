@@ -78,30 +78,23 @@ fn decode_ack(stored::RootAck { rotation, turn }: stored::RootAck) -> Ack {
 /// Encodes a node's root CA trust state. Returns `None` if all its fields have their default
 /// values.
 pub(super) fn encode_trust(trust: NodeTrust) -> Option<stored::NodeTrust> {
-    let NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs } =
-        trust;
-    let ack = ack.map(encode_ack);
-    let issuer = encode_generation(issuer);
-    (trust != NodeTrust::default()).then_some(stored::NodeTrust {
-        issuer,
-        renewal_requested_secs,
-        ack,
-        last_seen_secs,
-        rejoin_deadline_secs,
+    (trust != NodeTrust::default()).then(|| stored::NodeTrust {
+        issuer: encode_generation(trust.issuer),
+        renewal_requested_secs: trust.renewal_requested_secs,
+        ack: trust.ack.map(encode_ack),
+        last_seen_secs: trust.last_seen_secs,
+        rejoin_deadline_secs: trust.rejoin_deadline_secs,
     })
 }
 
 pub(super) fn decode_trust(trust: stored::NodeTrust) -> NodeTrust {
-    let stored::NodeTrust {
-        issuer,
-        renewal_requested_secs,
-        ack,
-        last_seen_secs,
-        rejoin_deadline_secs,
-    } = trust;
-    let issuer = decode_generation(issuer);
-    let ack = ack.map(decode_ack);
-    NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs }
+    NodeTrust {
+        issuer: decode_generation(trust.issuer),
+        renewal_requested_secs: trust.renewal_requested_secs,
+        ack: trust.ack.map(decode_ack),
+        last_seen_secs: trust.last_seen_secs,
+        rejoin_deadline_secs: trust.rejoin_deadline_secs,
+    }
 }
 
 fn encode_change(change: &RootChange) -> stored::RootChange {

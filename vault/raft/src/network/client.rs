@@ -116,7 +116,7 @@ impl Peers {
     ) -> v1::RaftAppendRequest {
         let mut message = self.encode_append(request);
         if request.prev_log_id != *last_sent {
-            message.term_bounds = self.term_bounds().iter().map(wire::encode_id).collect();
+            message.term_bounds = self.term_bounds().iter().map(codec::encode_id).collect();
         }
         *last_sent = request.entries.last().map(|last| last.log_id).or(request.prev_log_id);
         message
@@ -345,30 +345,29 @@ impl RaftNetworkV2<Types> for Peer {
         let send_progress = progress.clone();
         let followers = self.peers.followers.clone();
         let target = self.target;
-        let pieces = stream_snapshot(head, snapshot.snapshot.clone()).enumerate().map(
-            move |(count, piece)| {
-                send_progress.record();
-                followers.record_snapshot_piece(target, count);
-                piece
-            },
-        );
+        let pieces = stream_snapshot(head, snapshot.snapshot.clone()).enumerate();
+        let pieces = pieces.map(move |(count, piece)| {
+            send_progress.record();
+            followers.record_snapshot_piece(target, count);
+            piece
+        });
 
-        let sending = client.snapshot(self.peers.envelope.request(self.target, pieces));
-        tokio::select! {
-            closed = cancel => Err(closed.into()),
-            result = progress.idle_timeout(option.hard_ttl(), sending) => {
-                let response = result.map_err(|elapsed| StreamingError::Unreachable(unreachable(&elapsed)))?;
-                if let Err(status) = &response
-                    && status.code() == Code::InvalidArgument
-                {
-                    self.peers.followers.record_rejection(target, snapshot.snapshot, status.message());
-                }
-                let response = response.map_err(|status| StreamingError::Unreachable(unreachable(&status)))?;
-                let vote = wire::decode_vote(response.into_inner().vote);
-                let vote = vote.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-                Ok(SnapshotResponse { vote })
+        let sending = client.snapshot(self.peers.envelope.request(target, pieces));
+        let response = tokio::select! {
+            closed = cancel => return Err(closed.into()),
+            result = progress.idle_timeout(option.hard_ttl(), sending) => result,
+        };
+        let response = response.map_err(|elapsed| unreachable(&elapsed))?.map_err(|status| {
+            // The file may be damaged. Housekeeping checks it, and replaces it if so.
+            if status.code() == Code::InvalidArgument {
+                self.peers.followers.record_rejection(target, snapshot.snapshot, status.message());
             }
-        }
+            unreachable(&status)
+        })?;
+
+        let vote = wire::decode_vote(response.into_inner().vote);
+        let vote = vote.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+        Ok(SnapshotResponse { vote })
     }
 
     async fn transfer_leader(

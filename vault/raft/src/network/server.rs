@@ -97,8 +97,9 @@ impl RpcHandler {
         Ok(sender)
     }
 
-    /// Checks that the sender is a Raft member, and returns its node ID. Streams repeat this check
-    /// for each message, because a member may be removed or change its key while a stream is open.
+    /// Checks that the sender is a Raft member, and returns its node ID, which only a planted bug
+    /// leaves out. Streams repeat this check for each message, because a member may be removed or
+    /// change its key while a stream is open.
     fn require_member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
         self.conflict.require_none()?;
         match self.dialer.peer_by_key(sender.key) {
@@ -148,7 +149,7 @@ impl RpcHandler {
         let earlier_command =
             request.earlier_command.map(StampedId::decode).transpose().map_err(decode_error)?;
         let term_bounds: Vec<_> =
-            request.term_bounds.iter().copied().map(wire::decode_id).collect();
+            request.term_bounds.iter().copied().map(codec::decode_id).collect();
         let reason = ElectionReason::from_label(&request.election_reason);
         let append = wire::decode_append(request).map_err(decode_error)?;
 
@@ -205,6 +206,35 @@ fn check_vote_owner(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Sta
 }
 
 impl RpcHandler {
+    /// Writes the rest of a snapshot's stream to a new file.
+    async fn receive_pieces(
+        &self,
+        name: &str,
+        pieces: &mut Streaming<v1::RaftSnapshotPiece>,
+    ) -> Result<(), Status> {
+        let to_status = |error: std::io::Error| Status::internal(format!("snapshot: {error}"));
+        let file = self.snapshots.create(name).map_err(to_status)?;
+        let mut length = 0_u64;
+        while let Some(piece) = pieces.message().await? {
+            let Some(v1::raft_snapshot_piece::Piece::Bytes(bytes)) = piece.piece else {
+                return Err(Status::invalid_argument("a snapshot must have only one header"));
+            };
+
+            let new_length = length.saturating_add(saturate(bytes.len()));
+            if new_length > SNAPSHOT_FILE_BYTES_MAX {
+                return Err(Status::resource_exhausted("the snapshot exceeds the maximum size"));
+            }
+
+            let file = Arc::clone(&file);
+            let offset = length;
+            let written = simulation::blocking(move || file.write_at(offset, &bytes)).await;
+            written.flatten().map_err(to_status)?;
+            length = new_length;
+            self.copy_progress.record();
+        }
+        Ok(())
+    }
+
     /// Reads a received snapshot in full.
     async fn read_whole(&self, name: &str) -> Result<View, Status> {
         let dir = Arc::clone(&self.snapshots);
@@ -229,7 +259,7 @@ impl RaftCalls for RpcHandler {
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
         let message = request.into_inner();
-        let term_bounds = message.term_bounds.iter().copied().map(wire::decode_id).collect();
+        let term_bounds = message.term_bounds.iter().copied().map(codec::decode_id).collect();
         conflict::check_candidate(&self.raft, term_bounds).await?;
         let is_pre_vote = message.is_pre_vote;
         let current = self.raft.server_metrics().borrow_watched().vote;
@@ -282,21 +312,22 @@ impl RaftCalls for RpcHandler {
         let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::decode_meta(head).map_err(decode_error)?;
         let ids = &[meta.last_log_id, *meta.last_membership.log_id()];
-        self.conflict
-            .check(&self.raft, &self.log, &self.views, LeaderLog::from_ids(vote, ids))
-            .await?;
+        let leader = LeaderLog::from_ids(vote, ids);
+        self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
 
         self.store_keys(keys).await?;
-        let incoming = IncomingSnapshot::new(&self.snapshots);
-        incoming.receive_pieces(&mut pieces, &self.copy_progress).await?;
+        let name = format!("incoming-{:016x}{DRAFT_SUFFIX}", u64::from_le_bytes(entropy::random()));
+        let draft = DraftFile::new(&self.snapshots, name.clone());
+        self.receive_pieces(&name, &mut pieces).await?;
 
         // Validate the whole snapshot first. If Raft failed to install it, this manager would exit.
-        let view = self.read_whole(incoming.0.name()).await?;
+        let view = self.read_whole(&name).await?;
         self.copy_progress.record();
         if view.meta() != meta {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
 
+        // Check for a conflict again, because the contents reveal more of the leader's log.
         let leader = LeaderLog {
             term_bounds: &view.term_bounds(),
             earlier_commands: &view.first_commands,
@@ -304,12 +335,11 @@ impl RaftCalls for RpcHandler {
         };
         self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
 
-        let dir = Arc::clone(&self.snapshots);
-        let name = incoming.0.name().to_owned();
-        let file =
-            SnapshotFile { folder: dir, name, draft: Some(incoming.0), view: Some(Box::new(view)) };
+        let folder = Arc::clone(&self.snapshots);
+        let file = SnapshotFile { folder, name, draft: Some(draft), view: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
 
+        // The sender may have been removed during the transfer.
         self.require_member(from)?;
         let response =
             self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
@@ -348,9 +378,9 @@ impl RaftCalls for RpcHandler {
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
         let from = self.require_member(self.authenticate(&request)?)?;
-        let command = request.into_inner().command;
-        let command =
-            command.ok_or_else(|| Status::invalid_argument("the request contains no command"))?;
+        let Some(command) = request.into_inner().command else {
+            return Err(Status::invalid_argument("the request contains no command"));
+        };
         let mut command =
             codec::command_from(command, Level::max_supported()).map_err(decode_error)?;
 
@@ -400,73 +430,26 @@ fn not_the_leader() -> Status {
 /// Passes appends to Raft until the stream ends or a request is invalid.
 async fn read_appends(
     handler: RpcHandler,
-    from: Sender,
+    sender: Sender,
     mut requests: Streaming<v1::RaftAppendRequest>,
     appends: mpsc::Sender<AppendEntriesRequest<Types>>,
 ) {
     while let Ok(Some(request)) = requests.message().await {
-        match handler.accept(from, request).await {
-            Ok(append) => {
-                if appends.send(append).await.is_err() {
-                    return;
-                }
-            }
-            // This is expected whenever the leader changes its peer key, so it is not logged as a
-            // warning.
-            Err(status) if status.code() == Code::PermissionDenied => {
-                return tracing::info!(
-                    from = from.raft_id,
-                    error = status.message(),
-                    "rejected log entries"
-                );
-            }
-            Err(status) => {
-                return tracing::warn!(
-                    from = from.raft_id,
-                    error = status.message(),
-                    "cannot accept entries"
-                );
-            }
+        let append = match handler.accept(sender, request).await {
+            Ok(append) => append,
+            Err(status) => return log_rejection(sender.raft_id, &status),
+        };
+        if appends.send(append).await.is_err() {
+            return;
         }
     }
 }
 
-/// An incoming snapshot, held in a temporary file that is removed unless it is installed.
-struct IncomingSnapshot(Arc<DraftFile>, Arc<dyn Dir>);
-
-impl IncomingSnapshot {
-    fn new(dir: &Arc<dyn Dir>) -> Self {
-        let number = u64::from_le_bytes(entropy::random());
-        let name = format!("incoming-{number:016x}{DRAFT_SUFFIX}");
-        Self(DraftFile::new(dir, name), Arc::clone(dir))
-    }
-
-    async fn receive_pieces(
-        &self,
-        pieces: &mut Streaming<v1::RaftSnapshotPiece>,
-        progress: &LastEventTime,
-    ) -> Result<(), Status> {
-        let to_status = |error: std::io::Error| Status::internal(format!("snapshot: {error}"));
-        let file = self.1.create(self.0.name()).map_err(to_status)?;
-        let mut length = 0_u64;
-        while let Some(piece) = pieces.message().await? {
-            let Some(v1::raft_snapshot_piece::Piece::Bytes(bytes)) = piece.piece else {
-                return Err(Status::invalid_argument("a snapshot must have only one header"));
-            };
-
-            let piece_len = saturate::<u64>(bytes.len());
-            let new_length = length.saturating_add(piece_len);
-            if new_length > SNAPSHOT_FILE_BYTES_MAX {
-                return Err(Status::resource_exhausted("the snapshot exceeds the maximum size"));
-            }
-
-            let file = Arc::clone(&file);
-            let offset = length;
-            let written = simulation::blocking(move || file.write_at(offset, &bytes)).await;
-            written.flatten().map_err(to_status)?;
-            length = new_length;
-            progress.record();
-        }
-        Ok(())
+fn log_rejection(from: u64, status: &Status) {
+    // A denial is expected whenever the leader changes its peer key, so it is not a warning.
+    if status.code() == Code::PermissionDenied {
+        tracing::info!(from, error = status.message(), "rejected log entries");
+    } else {
+        tracing::warn!(from, error = status.message(), "cannot accept entries");
     }
 }

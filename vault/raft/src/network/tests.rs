@@ -126,7 +126,7 @@ async fn commit_entries(follower: &Consensus) -> Leader {
     leader.follower.dialer.update(|peers| peers.set_joined(members));
     leader.follower.dialer.start_raft();
     let last = leader.log.last().map(|entry| entry.log_id);
-    let committed = last.as_ref().map(wire::encode_id);
+    let committed = last.as_ref().map(crate::codec::encode_id);
     let message = v1::RaftAppendRequest { committed, ..leader.entries_from(0) };
     assert_eq!(leader.append(message).await, Some(Ok(last)));
     wait_until("the entries are applied", || follower.view().applied == last).await;
@@ -279,7 +279,7 @@ fn difference_before_a_shared_entry_is_a_conflict() {
             let bounds = log
                 .chunk_by(|entry, next| entry.log_id.leader_id == next.log_id.leader_id)
                 .flat_map(|term| [&term[0], &term[term.len() - 1]]);
-            let term_bounds = bounds.map(|entry| wire::encode_id(&entry.log_id)).collect();
+            let term_bounds = bounds.map(|entry| crate::codec::encode_id(&entry.log_id)).collect();
             leader.append(v1::RaftAppendRequest { term_bounds, ..leader.entries_from(6) }).await;
             assert_eq!(follower.conflict_index(), conflict_index, "{terms:?}");
         });

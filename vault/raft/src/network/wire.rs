@@ -2,9 +2,8 @@
 
 use coffer_core::keys::seal::{Epoch, KEY_BYTES};
 use coffer_core::node::election::ElectionReason;
-use coffer_proto::{stored, v1};
+use coffer_proto::v1;
 use coffer_storage::keyring::ExportedKeys;
-use coffer_storage::log::Position;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
@@ -14,14 +13,14 @@ use tokio::sync::watch;
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use crate::codec::{self, CodecError, decode_payload, encode_payload};
+use crate::codec::{
+    self, CodecError, decode_id, decode_payload, encode_id, encode_payload, required,
+};
 use crate::conflict::remembered_command;
 use crate::history::LogTip;
 use crate::machine::View;
 use crate::store::LogStore;
-use crate::types::{
-    Entry, LogId, SnapshotMeta, StampedId, StoredMembership, Types, Vote, log_id, position,
-};
+use crate::types::{Entry, LogId, SnapshotMeta, StampedId, StoredMembership, Types, Vote};
 
 pub fn encode_data_keys(keys: &ExportedKeys) -> Vec<v1::DataKey> {
     keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
@@ -56,16 +55,6 @@ pub fn decode_tip(tip: v1::LogTip) -> Result<LogTip, CodecError> {
     })
 }
 
-pub(super) fn encode_id(id: &LogId) -> stored::LogId {
-    let Position { term, node, index } = position(id);
-    stored::LogId { term, node, index }
-}
-
-pub(super) fn decode_id(id: stored::LogId) -> LogId {
-    let stored::LogId { term, node, index } = id;
-    log_id(Position { term, node, index })
-}
-
 pub(super) fn encode_vote(vote: &Vote) -> v1::RaftVote {
     let term = vote.leader_id.term;
     let node = vote.leader_id.node_id;
@@ -75,10 +64,6 @@ pub(super) fn encode_vote(vote: &Vote) -> v1::RaftVote {
 pub(super) fn decode_vote(vote: Option<v1::RaftVote>) -> Result<Vote, CodecError> {
     let v1::RaftVote { term, node, committed } = required("vote", vote)?;
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
-}
-
-fn required<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
-    value.ok_or(CodecError::Missing { field })
 }
 
 pub(super) fn encode_vote_request(
