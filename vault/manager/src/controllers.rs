@@ -104,21 +104,25 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
             }
         };
 
-        let pause = match next {
+        let max_wait = match next {
             Next::Now => continue,
-            Next::After(pause) => match timeout(pause, consensus_stopped(&mut leadership)).await {
-                Ok(()) => return,
-                Err(_) => continue,
-            },
+            Next::After(pause) => {
+                if timeout(pause, consensus_stopped(&mut leadership)).await.is_ok() {
+                    return;
+                }
+                continue;
+            }
             Next::Change => None,
             Next::Within(pause) => Some(pause),
         };
+
+        // Both channels close when consensus stops.
         tokio::select! {
             changed = views.wait_for(|view| controller.watched(&view.state) != watched) => {
                 if changed.is_err() { return }
             }
             changed = leadership.changed() => if changed.is_err() { return },
-            () = sleep(pause.unwrap_or(Duration::MAX)), if pause.is_some() => {}
+            () = sleep(max_wait.unwrap_or(Duration::MAX)), if max_wait.is_some() => {}
         }
     }
 }

@@ -108,41 +108,25 @@ fn object(id: String) -> v1::AuditObject {
 fn encode_record(record: Record) -> v1::AuditRecord {
     let call = record.call().to_owned();
     let address = record.address();
+    let objects = encode_objects(&record);
     let client = record.actor.client.as_deref();
 
-    let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
-    let objects = record.touched.iter().zip(versions).map(|(id, version)| {
-        let removed = record.removed.iter().find(|object| object.id == *id);
-        let (kind, name) =
-            removed.map_or_default(|object| (object.kind.to_string(), object.name.clone()));
-        v1::AuditObject { id: id.to_string(), kind, name, version }
-    });
-
-    // If the record has no caller, list the nodes that received certificates, so that the reader
-    // can see what the record is about.
-    let issued = record.issued.iter().filter(|_| record.has_no_caller());
-    let issued = issued.filter_map(|certificate| match &certificate.summary.subject {
-        Subject::Node { id, .. } => Some(object(id.clone())),
-        Subject::Authority | Subject::Unread => None,
-    });
-
-    let hex = |id: [u8; 16]| HEXLOWER.encode(&id);
     v1::AuditRecord {
         number: record.number,
         at: saturate(record.at.nanos()),
         uid: record.actor.uid,
         pid: record.actor.pid,
         call,
-        objects: objects.chain(issued).collect(),
+        objects,
         outcome: record.outcome,
-        request_id: record.request.map_or_else(String::new, hex),
+        request_id: record.request.map_or_default(|id| HEXLOWER.encode(&id)),
         index: record.index,
-        node: record.actor.node.map_or_else(String::new, |node| node.to_string()),
+        node: record.actor.node.map_or_default(|node| node.to_string()),
         times: record.times.into(),
-        client: client.map_or_else(String::new, |client| client.name().to_owned()),
-        client_serial: client.map_or_else(String::new, ClientName::serial_text),
+        client: client.map_or_default(|client| client.name().to_owned()),
+        client_serial: client.map_or_default(ClientName::serial_text),
         address,
-        balancer: record.actor.balancer.map_or_else(String::new, |address| address.to_string()),
+        balancer: record.actor.balancer.map_or_default(|address| address.to_string()),
         note: record.actor.note.as_str().to_owned(),
         login_user: record.actor.login_user.as_deref().unwrap_or_default().to_owned(),
         identity: record.attribution.identity,
@@ -153,9 +137,33 @@ fn encode_record(record: Record) -> v1::AuditRecord {
     }
 }
 
-fn encode_open(
-    OpenLogEntry { number, at, details: access, times }: OpenLogEntry,
-) -> v1::AuditRecord {
+/// Lists the objects that a record is about.
+fn encode_objects(record: &Record) -> Vec<v1::AuditObject> {
+    // Not every call names versions. In the API, version 0 stands for none.
+    let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
+    let mut objects = Vec::new();
+    for (id, version) in record.touched.iter().zip(versions) {
+        let removed = record.removed.iter().find(|object| object.id == *id);
+        let kind = removed.map_or_default(|object| object.kind.to_string());
+        let name = removed.map_or_default(|object| object.name.clone());
+        objects.push(v1::AuditObject { id: id.to_string(), kind, name, version });
+    }
+
+    // If the record has no caller, list the nodes that received certificates, so that the reader
+    // can see what the record is about.
+    if record.has_no_caller() {
+        for certificate in &record.issued {
+            if let Subject::Node { id, .. } = &certificate.summary.subject {
+                objects.push(object(id.clone()));
+            }
+        }
+    }
+    objects
+}
+
+fn encode_open(entry: OpenLogEntry) -> v1::AuditRecord {
+    let OpenLogEntry { number, at, details: access, times } = entry;
+    let outcome = if access.is_refused { Code::PermissionDenied } else { Code::Ok };
     let service = access.service.map(|service| object(service.to_string()));
     sanitize_open_record(v1::AuditRecord {
         number,
@@ -163,11 +171,7 @@ fn encode_open(
         uid: access.uid,
         pid: access.pid,
         objects: vec![object(access.object)],
-        outcome: if access.is_refused {
-            i32::from(Code::PermissionDenied).cast_unsigned()
-        } else {
-            0
-        },
+        outcome: i32::from(outcome).cast_unsigned(),
         times,
         open: Some(v1::AuditOpen {
             task: access.task.to_string(),

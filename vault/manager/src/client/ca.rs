@@ -57,29 +57,25 @@ pub async fn issue(
         Availability::Pause => node_spec::Availability::Pause,
         Availability::Drain => node_spec::Availability::Drain,
     };
+    let rollovers = claim.iter().flat_map(|claim| &claim.rollovers);
     let request = swarmkit::IssueNodeCertificateRequest {
-        role: 0,
         csr: csr.into_bytes(),
         token: token.to_owned(),
         availability: availability.into(),
         coffer_level: Level::max_supported().0,
-        coffer_dry_run: false,
         coffer_claimed_node: claim.map_or_default(|claim| claim.node.to_string()),
-        coffer_rollovers: claim
-            .iter()
-            .flat_map(|claim| &claim.rollovers)
-            .map(Rollover::encode)
-            .collect(),
+        coffer_rollovers: rollovers.map(Rollover::encode).collect(),
+        ..Default::default()
     };
 
+    // In Swarm's protocol, the first call returns only the node's ID, and a second its certificate.
     let node_id = client.issue_node_certificate(request).await?.into_inner().node_id;
     let request = swarmkit::NodeCertificateStatusRequest { node_id: node_id.clone() };
     let response = client.node_certificate_status(request).await?.into_inner();
 
-    let certificate = response.certificate.unwrap_or_default().certificate;
-    let certificate = String::from_utf8(certificate);
+    let pem = response.certificate.unwrap_or_default().certificate;
     let certificate =
-        certificate.map_err(|_| Status::internal("the certificate is not valid PEM"))?;
+        String::from_utf8(pem).map_err(|_| Status::internal("the certificate is not valid PEM"))?;
     Ok(IssuedCertificate { node_id, certificate })
 }
 

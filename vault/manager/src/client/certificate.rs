@@ -46,21 +46,16 @@ pub async fn certify(
     node: NodeId,
     csr: &KeyAndCsr,
 ) -> Result<(Credentials, Claim), CertifyError> {
-    let result = request_certificate(addr, Arc::clone(client), csr).await;
-    let chain = match result {
-        // In TLS 1.3, a rejected client certificate is only reported after the handshake and can
-        // look like any other error. So after any error, check whether the server still trusts this
-        // node.
-        Err(_)
-            if matches!(
-                is_trusted_by_server(Arc::clone(client), addr, ANY_MANAGER).await,
-                Ok(false)
-            ) =>
-        {
-            request_certificate(addr, by_key_only(client), csr).await?
+    let mut result = request_certificate(addr, Arc::clone(client), csr).await;
+    // In TLS 1.3, a rejected client certificate is only reported after the handshake and can look
+    // like any other error. So after any error, check whether the server still trusts this node.
+    if result.is_err() {
+        let is_trusted = is_trusted_by_server(Arc::clone(client), addr, ANY_MANAGER).await;
+        if matches!(is_trusted, Ok(false)) {
+            result = request_certificate(addr, by_key_only(client), csr).await;
         }
-        result => result?,
-    };
+    }
+    let chain = result?;
 
     let roots = tls.roots();
     let der = pem_to_der(&chain)?;

@@ -68,9 +68,8 @@ fn client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
 
 /// Asks another manager for the data keys.
 pub async fn keyring(dialer: &Dialer, node_id: &str) -> Result<ExportedKeys, Status> {
-    decode_data_keys(
-        client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys,
-    )
+    let response = client(dialer, node_id).keyring(v1::KeyringRequest {}).await?;
+    decode_data_keys(response.into_inner().keys)
 }
 
 /// Asks another manager to issue a certificate for this manager. The certificate is not returned,
@@ -93,11 +92,11 @@ pub async fn admit(
 ) -> Result<AdmissionResponse, Status> {
     let ManagerDescription { addr, hostname, engine_version, level, machine: _ } =
         description.clone();
-    let level = level.0;
     let peer_key = peer_key.0.to_vec();
-    let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
+    let request = v1::AdmitRequest { addr, hostname, engine_version, level: level.0, peer_key };
     let response = ManagersClient::new(channel).admit(request).await?.into_inner();
 
+    // The unlock key is empty if autolock is off.
     let unlock_key = Zeroizing::new(response.unlock_key);
     let version = response.lock_version;
     let locked = match unlock_key.as_slice().try_into() {
@@ -143,6 +142,7 @@ pub async fn probe(
     let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
     let response = client.probe(request).await?.into_inner();
 
+    // The responder is not authenticated yet, so limit the size of everything that is kept.
     Ok(ProbeResult {
         node: NodeId::parse(&response.node_id).map_err(|_| invalid("node ID"))?,
         addr: response.addr.parse::<SocketAddr>().map_or_default(|addr| addr.to_string()),
@@ -288,29 +288,27 @@ pub struct Follower {
 pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
     let response = client(dialer, node_id).report(v1::ReportRequest {}).await?.into_inner();
 
-    let followers = response.followers.into_iter();
-    let followers = followers.map(|follower| {
+    let followers = response.followers.into_iter().map(|follower| {
         let v1::FollowerState { node_id, matched, silent_ms, stuck_ms } = follower;
         (node_id, Follower { matched, silent_ms, stuck_ms })
     });
+    // A peer's text ends up on an operator's terminal, so it is limited and sanitized.
     let warnings = response.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|warning| Warning {
         text: sanitize_line(&warning.text),
         hint: sanitize_line(&warning.hint),
         is_urgent: warning.urgent,
         topic: Topic::for_cluster(&sanitize_line(&warning.id)),
     });
-    let digests = response.digests.into_iter();
-    let digests = digests.map(|v1::StateDigest { index, version, digest }| StateDigest {
-        index,
-        version,
-        digest,
+    let digests = response.digests.into_iter().map(|reported| {
+        let v1::StateDigest { index, version, digest } = reported;
+        StateDigest { index, version, digest }
     });
 
     Ok(Report {
         term: response.term,
         leader_id: response.leader_id,
         last_index: response.last_index,
-        followers: followers.collect::<BTreeMap<_, _>>(),
+        followers: followers.collect(),
         warnings: warnings.collect(),
         lock_version: response.lock_version,
         has_unlock_command: response.has_unlock_command,

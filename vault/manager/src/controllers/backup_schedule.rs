@@ -154,10 +154,9 @@ async fn create_backup(
 ) -> Result<BackupFile, ScheduledBackupError> {
     let lock = Lock::new(&schedule.recipients, &Zeroizing::new(Vec::new()))?;
     let (header, view, ring) = save(manager, false).await?;
-    let needed = view.state.memory_bytes().saturating_add(RESERVE_BYTES);
     let schedule = schedule.clone();
     let task = tokio::task::spawn_blocking(move || {
-        write_backup_file(&schedule, lock, header, &view, &ring, needed)
+        write_backup_file(&schedule, lock, header, &view, &ring)
     });
     task.await.map_err(|_| ScheduledBackupError::Aborted)?
 }
@@ -167,33 +166,35 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Schedu
     move |source| ScheduledBackupError::Io { what: action, path, source }
 }
 
+/// Writes and verifies a backup in the schedule's directory, and then prunes the older ones.
 fn write_backup_file(
     schedule: &Schedule,
     lock: Lock,
     header: Header,
     view: &View,
     ring: &Keyring,
-    needed: u64,
 ) -> Result<BackupFile, ScheduledBackupError> {
     let dir = Path::new(&schedule.dir);
-    prepare_dir(dir, needed)?;
+    prepare_dir(dir, view.state.memory_bytes().saturating_add(RESERVE_BYTES))?;
 
     let restored_on = view.state.cluster().and_then(|cluster| cluster.backups.restored_on);
     let series = Series::new(header.cluster, restored_on);
     let path = dir.join(series.file_name(header.taken_at, header.index));
     // Include the node ID, because other managers may share the directory.
     let temp_path = dir.join(format!(".coffer-{}.part", header.node));
+
     let written = write_draft(&temp_path, lock, header, view, ring).and_then(|(bytes, digest)| {
         verify(&temp_path, bytes, &digest, schedule.recipients.len())?;
         fs::rename(&temp_path, &path).map_err(failed("renaming to", &path))?;
-        let synced = File::open(dir).and_then(|dir| dir.sync_all());
-        synced.map_err(failed("flushing", dir))?;
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("flushing", dir))?;
         Ok(bytes)
     });
-    let bytes = written.inspect_err(|_| {
+    if written.is_err() {
         // Ignore a failure, because the next backup replaces any leftover temporary file.
         fs::remove_file(&temp_path).ok();
-    })?;
+    }
+    let bytes = written?;
+
     // Prune only after the new backup is complete.
     prune(dir, &series, schedule.keep, header.taken_at);
     Ok(BackupFile { path, index: header.index, bytes })

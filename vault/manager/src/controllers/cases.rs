@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::exposure::Case;
 use coffer_core::state::{Duplicates, ReportValidity, State};
 use coffer_raft::View;
 
@@ -25,6 +26,22 @@ pub struct Cases {
     up_to_date: BTreeMap<u64, ReportValidity>,
     /// The index of the latest change to a secret, as of each case's last check.
     secret_indexes: BTreeMap<u64, Option<u64>>,
+}
+
+impl Cases {
+    /// Returns the outdated cases to check now. Of those that teams opened, only one gets a turn.
+    fn take_due_cases<'a>(&mut self, state: &'a State) -> Vec<&'a Case> {
+        let open = state.exposure().open_cases();
+        let outdated = open.filter(|case| !self.up_to_date.contains_key(&case.number));
+        let (by_teams, mut due): (Vec<_>, Vec<_>) = outdated.partition(|case| case.is_by_team);
+
+        let next_in_turn = by_teams.iter().find(|case| case.number > self.last_team_case);
+        if let Some(case) = next_in_turn.or_else(|| by_teams.first()) {
+            self.last_team_case = case.number;
+            due.push(case);
+        }
+        due
+    }
 }
 
 impl Controller for Cases {
@@ -51,16 +68,10 @@ impl Controller for Cases {
             return Ok(Next::Change);
         }
 
-        let open = state.exposure().open_cases();
-        let outdated = open.filter(|case| !self.up_to_date.contains_key(&case.number));
-        let (by_teams, mut due): (Vec<_>, Vec<_>) = outdated.partition(|case| case.is_by_team);
-        let turn = by_teams.into_iter().min_by_key(|case| case.number <= self.last_team_case);
-        self.last_team_case = turn.map_or(self.last_team_case, |case| case.number);
-        due.extend(turn);
-
         let mut busy = Duration::ZERO;
-        for case in due {
-            // Any write may have made a duplicate, and every write must look the same.
+        for case in self.take_due_cases(state) {
+            // Any write may have created a duplicate of an exposed value. Look for one after every
+            // write, so that all writes look the same from outside.
             let latest = state.secrets().iter().map(|secret| secret.meta.version_index).max();
             let is_compared = self.secret_indexes.get(&case.number) == Some(&latest);
             let duplicates = if is_compared { Duplicates::Deferred } else { Duplicates::OneEntry };

@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coffer_core::cluster::pending_actions::PendingActions;
-use coffer_core::keys::seal::{
-    DataKey, Epoch, KeyDigest, Kind, OpenError, SealContext, Sealed, open, seal,
-};
+use coffer_core::id::ClusterId;
+use coffer_core::keys::seal::{Epoch, KeyDigest, Kind, OpenError, SealContext, Sealed, open, seal};
 use coffer_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
 use coffer_core::secret::Class;
 use coffer_core::state::State;
@@ -75,7 +74,10 @@ impl Controller for DataKeyRotation {
         view: &View,
         _is_leader: bool,
     ) -> Result<Next, RotationError> {
-        sync_keyring(manager, view, &mut self.0).await?;
+        if view.state.cluster().is_some() {
+            sync_keyring(manager, &view.state).await?;
+            drive_rotation(manager, &view.state, &mut self.0).await?;
+        }
         let is_waiting = view.state.pending_actions().key_after_lock.is_some();
         Ok(if is_waiting { Next::Within(RETRY) } else { Next::Change })
     }
@@ -99,16 +101,8 @@ struct LeaderProgress {
 /// that need a new key.
 type KeyReason = (Epoch, Vec<u64>);
 
-async fn sync_keyring(
-    manager: &Manager,
-    view: &View,
-    progress: &mut LeaderProgress,
-) -> Result<(), RotationError> {
-    let state = &view.state;
-    if state.cluster().is_none() {
-        return Ok(());
-    }
-
+/// Fetches the current data key if this manager lacks it, and destroys the keys that are obsolete.
+async fn sync_keyring(manager: &Manager, state: &State) -> Result<(), RotationError> {
     let key_in_use = state.key_in_use();
     // Fetch a missing key only if an up-to-date view still uses it. While a manager replays its
     // log, it passes through old epochs whose keys the leader has already destroyed.
@@ -127,7 +121,15 @@ async fn sync_keyring(
             "re-encrypted all values with the newest data key and destroyed the old keys"
         );
     }
+    Ok(())
+}
 
+/// Starts a rotation that is due, or continues the one in progress. Only the leader does so.
+async fn drive_rotation(
+    manager: &Manager,
+    state: &State,
+    progress: &mut LeaderProgress,
+) -> Result<(), RotationError> {
     if !manager.consensus().raft_status().is_leader {
         *progress = LeaderProgress::default();
         return Ok(());
@@ -209,58 +211,39 @@ fn next_batch(
     newest: Epoch,
 ) -> Result<Vec<Resealed>, RotationError> {
     let Some(cluster) = state.cluster() else { return Ok(Vec::new()) };
-    let key = ring.key(newest).ok_or(RotationError::KeyGone { epoch: newest.0 })?;
-    let mut batch = Batch { ring, newest: key, values: Vec::new(), bytes: 0 };
+    let new_key = ring.key(newest).ok_or(RotationError::KeyGone { epoch: newest.0 })?;
+    let values = state.internal_sealed().chain(sealed_versions(state, cluster.id));
 
-    for (location, context, sealed) in
-        state.internal_sealed().filter(|(.., sealed)| sealed.epoch < newest)
-    {
-        if batch.bytes >= RESEAL_BATCH_BYTES {
-            return Ok(batch.values);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    for (location, context, old) in values.filter(|(.., sealed)| sealed.epoch < newest) {
+        if bytes >= RESEAL_BATCH_BYTES {
+            break;
         }
-        batch.add(location, &context, sealed)?;
-    }
-
-    for class in [Class::Secret, Class::Config] {
-        let objects = state.objects_including_deleted(class);
-        let versions = objects
-            .flat_map(|object| object.versions.iter().map(move |version| (object.id, version)));
-        for (object, version) in versions.filter(|(_, version)| version.sealed.epoch < newest) {
-            if batch.bytes >= RESEAL_BATCH_BYTES {
-                return Ok(batch.values);
-            }
-            let kind = Kind::of_values(class);
-            let context =
-                SealContext { cluster: cluster.id, kind, object, version: version.number };
-            let location = SealedAt::Version(class, object, version.number);
-            batch.add(location, &context, &version.sealed)?;
-        }
-    }
-
-    Ok(batch.values)
-}
-
-struct Batch<'a> {
-    ring: &'a Keyring,
-    newest: DataKey<'a>,
-    values: Vec<Resealed>,
-    bytes: usize,
-}
-
-impl Batch<'_> {
-    fn add(
-        &mut self,
-        location: SealedAt,
-        context: &SealContext,
-        old: &Sealed,
-    ) -> Result<(), RotationError> {
         let epoch = old.epoch.0;
-        let key = self.ring.key(old.epoch).ok_or(RotationError::KeyGone { epoch })?;
-        let value =
-            open(key, context, old).map_err(|source| RotationError::Value { epoch, source })?;
-        let sealed = seal(self.newest, context, entropy::random(), &value);
-        self.bytes += sealed.text.len();
-        self.values.push(Resealed { location, sealed });
-        Ok(())
+        let old_key = ring.key(old.epoch).ok_or(RotationError::KeyGone { epoch })?;
+        let value = open(old_key, &context, old)
+            .map_err(|source| RotationError::Value { epoch, source })?;
+        let sealed = seal(new_key, &context, entropy::random(), &value);
+        bytes += sealed.text.len();
+        batch.push(Resealed { location, sealed });
     }
+    Ok(batch)
+}
+
+/// Like `State::internal_sealed`, but for the versions of secrets and configs, even deleted ones.
+fn sealed_versions(
+    state: &State,
+    cluster: ClusterId,
+) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
+    [Class::Secret, Class::Config].into_iter().flat_map(move |class| {
+        let kind = Kind::of_values(class);
+        state.objects_including_deleted(class).flat_map(move |object| {
+            object.versions.iter().map(move |version| {
+                let context =
+                    SealContext { cluster, kind, object: object.id, version: version.number };
+                (SealedAt::Version(class, object.id, version.number), context, &version.sealed)
+            })
+        })
+    })
 }

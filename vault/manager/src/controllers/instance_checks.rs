@@ -52,7 +52,7 @@ impl Controller for InstanceChecks {
         view: &View,
         is_leader: bool,
     ) -> Result<Next, CallError> {
-        if !is_leader || self.watched(&view.state) {
+        if !is_leader || view.state.registrations().is_empty() {
             return Ok(Next::Change);
         }
 
@@ -71,6 +71,7 @@ impl Controller for InstanceChecks {
         });
 
         let Some(report) = report.flatten() else { return Ok(Next::After(TICK)) };
+        // If this leader is cut off, a failed probe says nothing about the instance.
         let raft_status = manager.consensus().raft_status();
         if raft_status.is_leader && !raft_status.has_lost_quorum() {
             let action = RegistrationAction::Report(report);

@@ -42,12 +42,15 @@ pub async fn announce(
                 continue;
             }
         };
+        // Without a record, this manager has been removed.
         let Some(node) = record else { return };
 
+        // Record a new address only once a peer has reached this manager there.
         let has_moved = !advertised.is_empty() && advertised != node.addr;
         if has_moved && !is_reachable(&manager, &advertised).await {
-            if !std::mem::replace(&mut has_warned, true) {
+            if !has_warned {
                 warn_of_wrong_address(&manager, &advertised);
+                has_warned = true;
             }
             sleep(RETRY_DELAY).await;
             continue;

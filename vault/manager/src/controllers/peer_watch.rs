@@ -26,7 +26,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 pub async fn wait_until_removed(manager: &Manager) -> bool {
     let mut leadership = manager.consensus().watch_is_leader();
     tokio::select! {
-        () = Box::pin(watch(manager)) => true,
+        () = Box::pin(probe_until_removed(manager)) => true,
         never = Box::pin(probe_silent_learners(manager)) => match never {},
         _ = leadership.wait_for(|_| false) => false,
     }
@@ -44,7 +44,8 @@ async fn probe_silent_learners(manager: &Manager) -> Infallible {
     }
 }
 
-async fn watch(manager: &Manager) {
+/// Starts Raft, and then probes the peers whenever necessary, until this manager is removed.
+async fn probe_until_removed(manager: &Manager) {
     if !manager.dialer().is_raft_started() {
         // Probe the peers before starting Raft, because this manager still accepts the key of any
         // manager that was removed while it was offline. The wait is limited, so that a majority
@@ -54,11 +55,11 @@ async fn watch(manager: &Manager) {
     }
 
     let mut probe_at = Instant::now();
-    let mut logged = None;
+    let mut logged_problem = None;
     loop {
         let has_leader = manager.consensus().raft_status().leader.is_some();
         if has_leader {
-            logged = None;
+            logged_problem = None;
             manager.probes().forget_old_disk();
         }
 
@@ -76,13 +77,14 @@ async fn watch(manager: &Manager) {
             }
             probe_at = Instant::now() + PROBE_EVERY;
 
-            let problem = problem(manager, &replies).filter(|_| !has_leader);
-            if problem != logged
+            // Warn once for each problem, not after every probe.
+            let problem = if has_leader { None } else { problem(manager, &replies) };
+            if problem != logged_problem
                 && let Some(text) = &problem
             {
                 tracing::warn!("{text}");
             }
-            logged = problem;
+            logged_problem = problem;
         }
 
         sleep(CHECK_EVERY).await;

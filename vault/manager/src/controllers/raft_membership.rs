@@ -94,7 +94,8 @@ async fn advance_membership(manager: &Manager) -> Result<bool, StepError> {
         .await
 }
 
-/// Tries the possible membership changes in order until one succeeds.
+/// Tries the possible membership changes in order until one succeeds. Returns `false` if there was
+/// none to try, and the last error if all failed. The two callbacks let tests replace Raft.
 async fn try_steps<Round, Taken>(
     mut membership_view: MembershipView,
     heartbeat_round: impl Fn() -> Round,
@@ -136,17 +137,12 @@ fn changes_voters(step: &MembershipStep) -> bool {
     )
 }
 
+/// Carries out one step, by changing either Raft's membership or a manager's record.
 async fn apply_step(
     manager: &Manager,
     membership_view: &MembershipView,
     step: MembershipStep,
 ) -> Result<(), StepError> {
-    let to_listed = |record: RecordedManager| ListedManager {
-        id: record.id,
-        raft_id: record.raft_id,
-        addr: record.addr,
-        keys: record.raft_peer.keys(),
-    };
     let change = match step {
         MembershipStep::SetVoters(voters) => {
             tracing::info!(?voters, "changing the voters");
@@ -171,9 +167,9 @@ async fn apply_step(
             return if is_done { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
         }
         MembershipStep::ChangeRaftPeer(id, raft_id, change) => {
-            let mut members = membership_view.members.iter();
+            let members = &membership_view.members;
             let is_silent =
-                members.any(|member| member.raft_id == raft_id && !member.is_responsive);
+                members.iter().any(|member| member.raft_id == raft_id && !member.is_responsive);
             if change == RaftPeerChange::StartDemotion && is_silent {
                 // Mark the unresponsive manager as down now. It gets no more heartbeats once the
                 // demotion starts, and `node rm` needs to know that it is down.
@@ -184,6 +180,11 @@ async fn apply_step(
         }
     };
     Ok(manager.consensus().change_members(membership_view.membership_index, change).await?)
+}
+
+fn to_listed(record: RecordedManager) -> ListedManager {
+    let keys = record.raft_peer.keys();
+    ListedManager { id: record.id, raft_id: record.raft_id, addr: record.addr, keys }
 }
 
 impl RaftMembership {

@@ -149,17 +149,19 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
     let Some(rotation) = rotation.map(|change| change.rotation) else { return Ok(()) };
 
     let now = manager.now();
-    let outlook = view.state.root_outlook(Some(manager.node_id()), now.secs());
-    let Some(outlook) = outlook.filter(|_| !view.state.is_before_gap(now)) else { return Ok(()) };
+    // Across a gap in the cluster's time, the nodes' silences and the grace period would be wrong.
+    if view.state.is_before_gap(now) {
+        return Ok(());
+    }
+    let Some(outlook) = view.state.root_outlook(Some(manager.node_id()), now.secs()) else {
+        return Ok(());
+    };
 
     match outlook.step {
         RotationAction::Wait => {}
         RotationAction::Enter(phase) => {
-            tracing::info!(
-                ?phase,
-                stale = outlook.stale.len(),
-                "the root rotation is entering a new phase"
-            );
+            let stale = outlook.stale.len();
+            tracing::info!(?phase, stale, "the root rotation is entering a new phase");
             propose_step(manager, RotationStep::Enter(rotation.id, phase)).await?;
         }
         RotationAction::Renew(nodes) => {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::TaskId;
-use coffer_core::schedule::{DrainTimers, depends_on_values, plan};
+use coffer_core::schedule::{DrainTimers, Plan, depends_on_values, plan};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ServiceAction};
-use coffer_os::throttle::Throttle;
+use coffer_core::time::Timestamp;
+use coffer_os::throttle::{Cooldown, Throttle};
 use coffer_os::{clock, entropy};
 use coffer_raft::View;
 
@@ -44,19 +45,14 @@ impl Controller for Scheduler {
             return Ok(Next::Change);
         }
         let now = manager.now();
+        // The tasks' ages are misleading until the log contains a gap in the cluster's time.
         if view.state.is_before_gap(now) {
             return Ok(Next::After(Self::RETRY));
         }
 
-        let mut drains = self.drains.clone();
-        let (plan, drains, watches_values, pause) = view
-            .run_blocking(move |state| {
-                let throttle = Throttle::begin();
-                let mut plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
-                drains.extend_plan(state, now, &mut plan);
-                (plan, drains, depends_on_values(state), throttle.end())
-            })
-            .await;
+        let drains = self.drains.clone();
+        let Pass { plan, drains, watches_values, pause } =
+            view.run_blocking(move |state| run_pass(state, now, drains)).await;
         self.drains = drains;
 
         if !plan.changes.is_empty() {
@@ -70,4 +66,19 @@ impl Controller for Scheduler {
         pause.wait().await;
         Ok(plan.wake_at.map_or(Next::Change, |wake_at| Next::Within(clock::between(now, wake_at))))
     }
+}
+
+/// The result of one pass over all services.
+struct Pass {
+    plan: Plan,
+    drains: DrainTimers,
+    watches_values: bool,
+    pause: Cooldown,
+}
+
+fn run_pass(state: &State, now: Timestamp, mut drains: DrainTimers) -> Pass {
+    let throttle = Throttle::begin();
+    let mut plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
+    drains.extend_plan(state, now, &mut plan);
+    Pass { plan, drains, watches_values: depends_on_values(state), pause: throttle.end() }
 }

@@ -55,11 +55,11 @@ impl Controller for SecretRotation {
 
         for (secret, step) in &due {
             let action = action_for(manager, &view.state, secret, step);
-            let propose =
-                |action| manager.act(Action::Secret(SecretAction::Rotation(Box::new(action))));
-            match propose(action).await {
+            match manager.act(to_action(action)).await {
+                // Record the failure in the schedule, where the secret's owner can see it.
                 Err(CallError::NoRoom(error)) => {
-                    propose(RotationAction::FailToCreate(secret.id, error.to_string())).await?
+                    let failure = RotationAction::FailToCreate(secret.id, error.to_string());
+                    manager.act(to_action(failure)).await?
                 }
                 result => result?,
             };
@@ -68,6 +68,10 @@ impl Controller for SecretRotation {
         pause.wait().await;
         Ok(if due.is_empty() { Next::Within(POLL_INTERVAL) } else { Next::Now })
     }
+}
+
+fn to_action(action: RotationAction) -> Action {
+    Action::Secret(SecretAction::Rotation(Box::new(action)))
 }
 
 /// Returns the steps for one pass. Rounds in progress come before new ones, and older before newer.

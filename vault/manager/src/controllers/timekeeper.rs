@@ -45,10 +45,11 @@ impl Controller for Timekeeper {
         let times = manager.times();
         let state = &view.state;
         let has_leader = manager.consensus().raft_status().leader.is_some();
-        let Some(lead_ns) = times.lead_ns().filter(|_| has_leader && state.cluster().is_some())
-        else {
+        if !has_leader || state.cluster().is_none() {
             return Ok(Next::Within(CHECK_INTERVAL));
-        };
+        }
+        // The lead is unknown until the managers' clocks have been compared.
+        let Some(lead_ns) = times.lead_ns() else { return Ok(Next::Within(CHECK_INTERVAL)) };
 
         if is_leader && self.is_tick_due(state, &times, lead_ns) {
             manager.act(TimeChange::Tick { lead_ns, compares_states: false }.into()).await?;

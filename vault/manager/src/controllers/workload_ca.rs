@@ -36,24 +36,25 @@ impl Controller for WorkloadCa {
     ) -> Result<Next, CertError> {
         let workload = view.state.workload();
         let times = manager.times();
-        let now_secs = times.wall.secs();
-        let expired_by = times.wall.min(times.stamp);
-        let Some(authority) = workload.authority.as_ref().filter(|_| is_leader) else {
+        let Some(authority) = &workload.authority else { return Ok(Next::Change) };
+        if !is_leader {
             return Ok(Next::Change);
-        };
+        }
 
+        // Certificates from a CA that is gone must not count against a quota.
         let untrusted = workload.records.untrusted(authority);
         if !untrusted.is_empty() {
             manager.release_certificates(&RequestContext::default(), &untrusted, None).await?;
             return Ok(Next::Now);
         }
 
+        // A certificate counts as expired only if both the clock and the cluster's time say so.
+        let expired_by = times.wall.min(times.stamp);
         let is_on_hold = view.state.time_history().hold.is_some();
+        let has_root_key = workload.keys.contains_key(&authority.root().id);
         let action = if workload.records.needs_sweep(expired_by.secs(), is_on_hold) {
             Some(CertAction::Sweep(expired_by.secs()))
-        } else if authority.is_signer_due(now_secs)
-            && workload.keys.contains_key(&authority.root().id)
-        {
+        } else if authority.is_signer_due(times.wall.secs()) && has_root_key {
             manager.ca_action(&view.state, &CaChange::Signer)?
         } else if authority.phase == Phase::Stable {
             None
