@@ -17,7 +17,6 @@ use coffer_raft::{StartError, Store};
 use coffer_storage::dir::{Dir, RealDir};
 use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, LogKey, MarkFile};
-use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKey;
 use coffer_storage::{rollovers, unlock_copies};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -74,6 +73,7 @@ pub async fn force_new_cluster(
         "forcing a new cluster from this manager's data; the other managers are fenced off"
     );
 
+    // Swap atomically, so that a crash leaves one complete cluster or the other.
     let new = state_dir.join(DRAFT);
     let old = state_dir.join(CLUSTER);
     renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
@@ -87,6 +87,7 @@ pub async fn force_new_cluster(
     Ok((manager, recovered))
 }
 
+/// Writes the new cluster to the draft directory, from the data in the old cluster's directory.
 async fn build_draft(
     state_dir: &Path,
     unlock: Option<&UnlockKey>,
@@ -100,10 +101,7 @@ async fn build_draft(
     let parent_dir = RealDir::open(state_dir)?;
     let mut files = Files::read(&path, unlock)?;
     let before = files.membership;
-    let salvaged = {
-        let store = build_store(&files, Files::read(&path, unlock)?, &limits)?;
-        store.salvage().await?
-    };
+    let salvaged = build_store(&files, Files::read(&path, unlock)?, &limits)?.salvage().await?;
 
     let recovered = RecoveredState {
         term: salvaged.term,
@@ -116,10 +114,8 @@ async fn build_draft(
     link_inherited_files(&path, &state_dir.join(DRAFT))?;
     files.dir = draft;
 
-    files.membership = Membership {
-        recovery_epoch: next_epoch(before.recovery_epoch, clock::now().secs()),
-        ..before
-    };
+    // A new recovery epoch and a new peer key fence off the old cluster's other managers.
+    files.membership.recovery_epoch = next_epoch(before.recovery_epoch, clock::now().secs());
     files.peer.switch_to(PeerKey::generate()?, before)?;
     files.peer.joined = MemberList::default();
     files.write()?;
@@ -148,12 +144,12 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let link = if entry.file_type()?.is_dir() {
-            link_all
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            link_all(&entry.path(), &target)?;
         } else {
-            |from: &Path, to: &Path| fs::hard_link(from, to)
-        };
-        link(&entry.path(), &to.join(entry.file_name()))?;
+            fs::hard_link(entry.path(), target)?;
+        }
     }
     Ok(())
 }
@@ -168,10 +164,7 @@ fn build_store(
     let dir = &files.dir;
     let context = files.membership.context();
     let disk_key = Arc::new(key_source.disk_key);
-    let log_location = |name, mark: &str| -> io::Result<log::LogLocation> {
-        let mark = MarkFile { dir: Arc::clone(dir), name: mark.to_owned() };
-        Ok(log::LogLocation { dir: dir.subdir(name)?, mark })
-    };
+    let mark = MarkFile { dir: Arc::clone(dir), name: LOG_MARK.to_owned() };
     let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
     let audit = crate::manager::audit::open(dir, &log_key, limits.audit.clone())?;
     let keys = Keys::new(key_source.keyring, Arc::clone(dir), disk_key, context);
@@ -179,7 +172,7 @@ fn build_store(
         cluster: files.membership.cluster,
         keys: Arc::new(keys),
         log_key,
-        log_location: log_location(LOG, LOG_MARK)?,
+        log_location: log::LogLocation { dir: dir.subdir(LOG)?, mark },
         log_options: limits.log,
         snapshot_dir: dir.subdir(crate::manager::SNAPSHOTS)?,
         audit,

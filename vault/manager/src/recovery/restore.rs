@@ -12,11 +12,14 @@ use coffer_core::cluster::recovery::next_epoch;
 use coffer_core::id::NodeId;
 use coffer_core::keys::seal::{self, OpenError};
 use coffer_core::node::Role;
+use coffer_core::state::command::Issued;
 use coffer_memory::GuardError;
 use coffer_os::{clock, entropy};
+use coffer_pki::Credentials;
 use coffer_raft::adopt;
 use coffer_storage::dir::{Dir, RealDir};
 use coffer_storage::disk_key::DiskKey;
+use coffer_storage::keyring::Keyring;
 use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKeys;
 
@@ -73,6 +76,7 @@ pub async fn restore(
     result
 }
 
+/// Builds and starts the restored cluster in the draft directory, and then renames it into place.
 async fn build_cluster(
     state_dir: &Path,
     contents: Contents,
@@ -94,25 +98,14 @@ async fn build_cluster(
     };
 
     let cluster = Arc::clone(view.state.cluster().ok_or(RestoreError::NoCluster)?);
-    let signer = cluster.signer();
-    let (issued, credentials) = if let Some(sealed) = signer.key {
-        let key = keyring.key(sealed.epoch).ok_or(OpenError)?;
-        let context = Cluster::root_seal_context(cluster.id, signer.generation);
-        let root_key = seal::open(key, &context, sealed)?;
-        generate_identity(&cluster, root_key.expose(), membership.node)?
-    } else {
-        let identity = identity_from_external_ca(&cluster, membership.node).await;
-        identity.map_err(RestoreError::Certificate)?
-    };
-
+    let (issued, credentials) = issue_identity(&cluster, &keyring, membership.node).await?;
     let peer = PeerKeys::generate().map_err(IssueError::Key)?;
     let node = local_node(membership, &options, issued, peer.current.pin());
     let member = local_member(membership, &node);
 
-    view.state = view
-        .state
-        .into_restored(node, membership.recovery_epoch, replaces)
-        .map_err(CallError::from)?;
+    // The restored state becomes a snapshot in which this manager is the only voter.
+    let restored = view.state.into_restored(node, membership.recovery_epoch, replaces);
+    view.state = restored.map_err(CallError::from)?;
     let view = adopt(view, member);
     let key = keyring.sealing_key(view.state.key_in_use());
     view.write_snapshot(dir.subdir(SNAPSHOTS)?, key, membership.cluster)?;
@@ -123,7 +116,35 @@ async fn build_cluster(
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     manager.consensus().wait_until_leader().await.map_err(CallError::from)?;
+    let pending_key = replace_old_secrets(&manager, &cluster).await?;
 
+    parent_dir.rename(DRAFT, CLUSTER)?;
+    parent_dir.flush()?;
+    Ok((manager, pending_key))
+}
+
+/// Creates this node's key, and has the backup's root key or external CA certify it.
+async fn issue_identity(
+    cluster: &Cluster,
+    keyring: &Keyring,
+    node: NodeId,
+) -> Result<(Issued, Credentials), RestoreError> {
+    let signer = cluster.signer();
+    let Some(sealed) = signer.key else {
+        return identity_from_external_ca(cluster, node).await.map_err(RestoreError::Certificate);
+    };
+
+    let key = keyring.key(sealed.epoch).ok_or(OpenError)?;
+    let context = Cluster::root_seal_context(cluster.id, signer.generation);
+    let root_key = seal::open(key, &context, sealed)?;
+    Ok(generate_identity(cluster, root_key.expose(), node)?)
+}
+
+/// Replaces the backup's join tokens and unlock key. Returns the new unlock key, if there is one.
+async fn replace_old_secrets(
+    manager: &Manager,
+    backed_up: &Cluster,
+) -> Result<Option<OpenedUnlockKey>, RestoreError> {
     // The old tokens may be known to anyone who had access to the old cluster.
     manager.rotate_token(RequestContext::default(), Role::Worker).await?;
     manager.rotate_token(RequestContext::default(), Role::Manager).await?;
@@ -131,11 +152,7 @@ async fn build_cluster(
     // Do not lock the disk with the backup's unlock key, which may have been lost or stolen.
     // Autolock stays off until the new key has been displayed to the operator. Any key that was
     // pending in the backup is discarded.
+    let had_autolock = backed_up.unlock_key.is_some();
     manager.set_autolock(RequestContext::default(), false).await?;
-    let locked =
-        manager.set_autolock(RequestContext::default(), cluster.unlock_key.is_some()).await?;
-
-    parent_dir.rename(DRAFT, CLUSTER)?;
-    parent_dir.flush()?;
-    Ok((manager, locked))
+    Ok(manager.set_autolock(RequestContext::default(), had_autolock).await?)
 }
