@@ -348,6 +348,7 @@ impl Manager {
         })
         .await?;
 
+        // TLS and the audit log were needed to start consensus, so they get access to it only now.
         tls.correct_clock_with(consensus.stamps());
         let views = consensus.views();
         audit.look_up_names_in(move || views.borrow().state.clone());
@@ -491,6 +492,7 @@ impl Manager {
         self.catch_up().await.map(drop)
     }
 
+    /// Checks an action and proposes it. `act_for` adds the metrics.
     async fn act_uncounted(
         &self,
         context: RequestContext,
@@ -528,6 +530,7 @@ impl Manager {
 
         let (index, outcome) = proposed?;
         if let Some(audited) = audited {
+            // Applying the entry has produced the call's audit record.
             audited.is_logged.store(true, Ordering::Relaxed);
         }
         Changed::from_outcome(index, outcome)
@@ -629,11 +632,7 @@ impl Manager {
     }
 
     fn seal_context(&self, class: Class, object: ObjectId, version: u32) -> SealContext {
-        SealContext {
-            cluster: self.membership.cluster,
-            kind: Kind::of_values(class),
-            object,
-            version,
-        }
+        let kind = Kind::of_values(class);
+        SealContext { cluster: self.membership.cluster, kind, object, version }
     }
 }

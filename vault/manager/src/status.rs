@@ -15,7 +15,6 @@ use crate::manager::{
 
 /// Returns the gRPC status for a rejected command.
 pub fn refusal_status(refusal: &Refusal) -> Status {
-    let code = code_of(refusal);
     let text = match refusal {
         // Swarm uses a different message for duplicate service names than for duplicate secret
         // names.
@@ -25,20 +24,28 @@ pub fn refusal_status(refusal: &Refusal) -> Status {
         _ => refusal.to_string(),
     };
 
-    let reason = match refusal {
-        Refusal::ClusterExists => ErrorReason::ClusterExists,
-        Refusal::OutOfSequence => ErrorReason::Conflict,
-        Refusal::VersionNeeded { .. } => ErrorReason::VersionNeeded,
-        Refusal::Root(RootRefusal::Running) => ErrorReason::RootRotationRunning,
+    let status = Status::new(code_of(refusal), text);
+    match reason_of(refusal) {
+        Some(reason) => reason.attach(status),
+        None => status,
+    }
+}
+
+/// Returns the reason by which a client recognizes a refusal, if any client has to.
+fn reason_of(refusal: &Refusal) -> Option<ErrorReason> {
+    match refusal {
+        Refusal::ClusterExists => Some(ErrorReason::ClusterExists),
+        Refusal::OutOfSequence => Some(ErrorReason::Conflict),
+        Refusal::VersionNeeded { .. } => Some(ErrorReason::VersionNeeded),
+        Refusal::Root(RootRefusal::Running) => Some(ErrorReason::RootRotationRunning),
         Refusal::Access(access) => match access.kind {
-            RefusalKind::Conflict => ErrorReason::Conflict,
-            RefusalKind::UnknownSshKey => ErrorReason::SshKeyRejected,
-            RefusalKind::OutsideProfile => ErrorReason::OutsideProfile,
-            _ => return Status::new(code, text),
+            RefusalKind::Conflict => Some(ErrorReason::Conflict),
+            RefusalKind::UnknownSshKey => Some(ErrorReason::SshKeyRejected),
+            RefusalKind::OutsideProfile => Some(ErrorReason::OutsideProfile),
+            _ => None,
         },
-        _ => return Status::new(code, text),
-    };
-    reason.attach(Status::new(code, text))
+        _ => None,
+    }
 }
 
 impl From<TimeError> for Status {
@@ -76,15 +83,15 @@ pub fn call_error_status(error: &CallError) -> Status {
         CallError::NoRoom(_) | CallError::DiskFull { .. } => {
             Status::new(Code::ResourceExhausted, error.to_string())
         }
-        CallError::Level(error) => Status::new(Code::FailedPrecondition, error.to_string()),
-        CallError::VolumeInUse(error) => Status::new(Code::FailedPrecondition, error.to_string()),
-        CallError::Labels(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        CallError::Fields(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        CallError::Template(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        CallError::Spec(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        CallError::Service(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        CallError::Value(error) => Status::new(Code::Internal, chain(error)),
-        CallError::Keys(error) => Status::new(Code::Internal, chain(error)),
+        CallError::Level(_) | CallError::VolumeInUse(_) => {
+            Status::failed_precondition(error.to_string())
+        }
+        CallError::Labels(_)
+        | CallError::Fields(_)
+        | CallError::Template(_)
+        | CallError::Spec(_)
+        | CallError::Service(_) => Status::invalid_argument(error.to_string()),
+        CallError::Value(_) | CallError::Keys(_) => Status::internal(chain(error)),
     }
 }
 

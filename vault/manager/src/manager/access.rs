@@ -10,7 +10,8 @@ use coffer_core::keys::seal::{Kind, Plaintext};
 use coffer_core::kv::ValueTooLarge;
 use coffer_core::limits::PAGE_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_core::secret::{Class, Secret, VersionRef};
+use coffer_core::secret::{Class, Secret, Version, VersionRef};
+use coffer_core::state::State;
 use coffer_core::state::command::{Action, ClusterAction, Refusal};
 use coffer_core::time::{Timestamp, format_approximate_duration};
 use coffer_memory::Guarded;
@@ -23,7 +24,7 @@ use coffer_pki::token::TokenSecret;
 use coffer_raft::Freshness;
 
 use super::rate_limit::RateLimitKind;
-use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
+use super::{CallError, Manager, RequestContext, ValueError};
 
 /// An error from obtaining a key, certificate or value for an API client.
 #[derive(Debug, thiserror::Error)]
@@ -84,23 +85,9 @@ impl Manager {
         let view = self.read_as(freshness).await?;
         let permissions = self.permissions(&view.state, &context);
 
-        let mut resolved = Vec::new();
-        let mut bytes = 0;
-        for (reference, version) in requested {
-            let secret = permissions.find_secret(&view.state, Class::Secret, reference);
-            let secret = secret.map_err(CallError::from)?;
-            let version = secret.resolve(version).ok_or_else(|| {
-                let name = secret.name.clone();
-                let version = version.clone();
-                CallError::from(Refusal::NoVersion { kind: Class::Secret.into(), name, version })
-            })?;
-            bytes += version.sealed.value_len() + secret.name.as_str().len();
-            if bytes > PAGE_BYTES_MAX / 2 && !resolved.is_empty() {
-                break;
-            }
-            resolved.push((secret, version));
-        }
+        let resolved = resolve_page(&view.state, &permissions, requested)?;
 
+        // Nothing is decrypted before the read is audited. A version is listed only once.
         let mut unique = BTreeSet::new();
         let versions = resolved.iter().map(|(secret, version)| (secret.id, version.number));
         let versions: Vec<_> = versions.filter(|version| unique.insert(*version)).collect();
@@ -200,19 +187,11 @@ impl Manager {
             .issue_api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
 
         let value = Plaintext::new(document.expose().to_vec());
-        let seal_context = Cluster::seal_context(cluster, Kind::ApiRootKey);
-
-        for _ in 0..SEAL_ATTEMPTS {
-            let key = self.seal_value(&self.consensus.view().state, &seal_context, &value);
+        let action = |key| {
             let root = ApiRoot { certificate: certificate.clone(), key, is_exposed: false };
-            let action = Action::Cluster(ClusterAction::SetApiRoot(root, replaces));
-            match self.act_for(context.clone(), action).await {
-                Err(CallError::Refused(Refusal::OldKey)) => {}
-                other => return Ok(other.map(drop)?),
-            }
-        }
-
-        Err(CallError::from(Refusal::OldKey).into())
+            Action::Cluster(ClusterAction::SetApiRoot(root, replaces))
+        };
+        Ok(self.act_with_sealed(context, Kind::ApiRootKey, &value, action).await?)
     }
 
     /// Generates this manager's API server key, and a DER certificate for it that is valid for
@@ -227,15 +206,10 @@ impl Manager {
             SigningKey::parse(self.open_internal(cluster, Kind::ApiRootKey)?.expose(), &random)?;
         let document = KeyDocument::generate(&random)?;
         let public_key = SigningKey::parse(document.expose(), &random)?.public_key();
-        Ok((
-            document,
-            issue_params(self.wall_time()).issue_server(
-                names,
-                &public_key,
-                cluster.id.as_str(),
-                &root_key,
-            )?,
-        ))
+        let params = issue_params(self.wall_time());
+        let certificate =
+            params.issue_server(names, &public_key, cluster.id.as_str(), &root_key)?;
+        Ok((document, certificate))
     }
 
     /// Rejects a change whose audit record could be lost, because its caller has made too many.
@@ -260,6 +234,30 @@ impl Manager {
             "your changes are filling the audit log: try again in {delay}, or ask an operator to raise --audit-max-bytes"
 )).into())
     }
+}
+
+/// Looks up as many of the requested versions as fit in one response, but at least one.
+fn resolve_page<'a>(
+    state: &'a State,
+    permissions: &Permissions,
+    requested: &[(String, VersionRef)],
+) -> Result<Vec<(&'a Arc<Secret>, &'a Version)>, Refusal> {
+    let mut resolved = Vec::new();
+    let mut bytes = 0;
+    for (reference, version) in requested {
+        let secret = permissions.find_secret(state, Class::Secret, reference)?;
+        let version = secret.resolve(version).ok_or_else(|| Refusal::NoVersion {
+            kind: Class::Secret.into(),
+            name: secret.name.clone(),
+            version: version.clone(),
+        })?;
+        bytes += version.sealed.value_len() + secret.name.as_str().len();
+        if bytes > PAGE_BYTES_MAX / 2 && !resolved.is_empty() {
+            break;
+        }
+        resolved.push((secret, version));
+    }
+    Ok(resolved)
 }
 
 fn issue_params(now: Timestamp) -> IssueParams {

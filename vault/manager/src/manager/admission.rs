@@ -8,13 +8,10 @@ use coffer_core::cluster::Cluster;
 use coffer_core::cluster::join_token::{JoinTokenStatus, TokenDigest};
 use coffer_core::cluster::reenrollment::{ReenrollmentExpired, may_reenroll};
 use coffer_core::cluster::restore::{ClaimError, RestoreChange};
-use coffer_core::cluster::root::NodeTrust;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
 use coffer_core::keys::seal::{Kind, Plaintext};
-use coffer_core::labels::Labels;
-use coffer_core::node::raft_peer::RaftPeer;
-use coffer_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus, Role};
+use coffer_core::node::{Availability, Engine, KeyPin, Node, Role};
 use coffer_core::state::command::{Action, ClusterAction, Issued, NodeAction, ObjectKind, Refusal};
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
@@ -32,7 +29,7 @@ use coffer_tls::Tls;
 use tokio::time::timeout;
 
 use super::external_ca::{self, ExternalError};
-use super::init::placeholder_meta;
+use super::init::new_node;
 use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 use crate::client::ca::RecordClaim;
 
@@ -124,6 +121,16 @@ fn refuse_token(refusal: &Refusal) -> AdmitError {
     AdmitError::Token
 }
 
+/// Rejects an unusable token early, to keep the request out of the Raft log. The authoritative
+/// check happens when the entry is applied, using the entry's timestamp.
+fn require_usable_token(view: &View, id: Option<TokenId>) -> Result<(), AdmitError> {
+    let Some(token) = id.and_then(|id| view.state.tokens().get(id)) else { return Ok(()) };
+    match token.status(view.state.clock()) {
+        JoinTokenStatus::Valid => Ok(()),
+        status => Err(refuse_token(&Refusal::TokenInvalid { id: token.id, status })),
+    }
+}
+
 /// Returns the lifetime of newly issued node certificates.
 pub fn certificate_lifetime_secs(cluster: &Cluster) -> u64 {
     cluster.roots.lifetime_secs.unwrap_or(LIFETIME_DEFAULT_SECS)
@@ -195,8 +202,9 @@ impl Manager {
         let public_key = csr::read(request)?;
         let view = self.wait_for_token_rotation().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
-        let JoinGrant { role, token: token_id, returning } =
-            self.verify_join_token(&view, cluster, token)?;
+
+        let grant = self.verify_join_token(&view, cluster, token)?;
+        let role = grant.role;
         if role == Role::Manager && level.is_none() {
             // A Docker Engine cannot be a manager. Reject it before a certificate is issued or a
             // record is created.
@@ -205,23 +213,21 @@ impl Manager {
 
         let pin = KeyPin(*public_key.digest().bytes());
         if let Some(existing) = view.state.node_with_key(pin) {
-            let is_same = (existing.role, existing.token) == (role, token_id);
-            return if is_same { Ok(existing.id) } else { Err(AdmitError::KeyTaken) };
+            let is_retry = existing.role == role && existing.token == grant.token;
+            return if is_retry { Ok(existing.id) } else { Err(AdmitError::KeyTaken) };
         }
+        // This comes after the check for a retry, whose first attempt may have used up the token.
+        require_usable_token(&view, grant.token)?;
 
-        if let Some(token) = token_id.and_then(|id| view.state.tokens().get(id)) {
-            // Reject an unusable token early, to keep the request out of the Raft log. The
-            // authoritative check happens when the entry is applied, using the entry's timestamp.
-            let status = token.status(view.state.clock());
-            if status != JoinTokenStatus::Valid {
-                return Err(refuse_token(&Refusal::TokenInvalid { id: token.id, status }));
+        // A node gets its old record back through a re-enrollment token, or else through a claim.
+        let returning = match claim {
+            Some(claim) if grant.returning.is_none() => {
+                if role == Role::Manager {
+                    return Err(ClaimError::ManagerToken.into());
+                }
+                self.verify_claim(&view, claim, public_key.digest()).await?
             }
-        }
-
-        let returning = match claim.filter(|_| returning.is_none()) {
-            Some(_) if role == Role::Manager => return Err(ClaimError::ManagerToken.into()),
-            Some(claim) => self.verify_claim(&view, claim, public_key.digest()).await?,
-            None => returning,
+            _ => grant.returning,
         };
         if returning.is_none() {
             view.state.check_node_limit(role).map_err(CallError::from)?;
@@ -230,30 +236,15 @@ impl Manager {
         let id = returning.unwrap_or_else(|| NodeId::from_entropy(entropy::random()));
         let issued = self.issue(cluster, id, role, request, &public_key).await?;
         let node = Node {
-            id,
-            meta: placeholder_meta(),
-            hostname: String::new(),
-            role,
             availability,
-            addr: String::new(),
-            engine_version: String::new(),
             level: level.unwrap_or(Level::FIRST),
-            labels: Labels::default(),
-            status: NodeStatus::Unknown,
-            raft_id: None,
-            raft_peer: RaftPeer::default(),
-            pins: vec![issued.pin],
-            certificate: issued.certificate,
-            certificate_expiry_secs: issued.expiry_secs,
-            token: token_id,
-            machine: Machine::default(),
-            confirmed: None,
+            token: grant.token,
             engine: level.is_none().then(|| Engine { request: request.to_vec() }),
-            trust: NodeTrust { issuer: issued.issuer, ..NodeTrust::default() },
+            ..new_node(id, issued)
         };
 
         let id = self.propose_admission(Box::new(node), returning.is_some()).await?;
-        tracing::info!(node = %id, ?role, token = token_id.map(tracing::field::display), "a node joined");
+        tracing::info!(node = %id, ?role, token = grant.token.map(tracing::field::display), "a node joined");
         Ok(id)
     }
 
@@ -354,6 +345,7 @@ impl Manager {
         }
 
         let mut issued = self.issue(cluster, id, node.role, request, &public_key).await?;
+        // A Docker Engine's record keeps its latest certificate request.
         if node.engine.is_some() {
             issued.request = request.to_vec();
         }
@@ -429,13 +421,15 @@ impl Manager {
         text: &str,
     ) -> Result<JoinGrant, AdmitError> {
         let token = JoinToken::parse(text.trim()).map_err(|_| AdmitError::Token)?;
+
+        // Make every comparison before acting on any, so that timing does not show which failed.
         let worker = self.open_internal(cluster, Kind::WorkerToken)?;
         let manager = self.open_internal(cluster, Kind::ManagerToken)?;
         let is_worker = token.secret.equals(worker.expose());
         let is_manager = token.secret.equals(manager.expose());
-
         let digest = TokenDigest(token.secret.digest(cluster.id.as_str()));
         let stored = view.state.tokens().with_digest(&digest);
+
         if token.root != RootDigest::of(&cluster.root_certificate) {
             return Err(AdmitError::Token);
         }
@@ -479,7 +473,7 @@ fn token_kind(role: Role) -> Kind {
     }
 }
 
-fn not_found(id: NodeId) -> CallError {
+pub(super) fn not_found(id: NodeId) -> CallError {
     let kind = ObjectKind::Node;
     CallError::Refused(Refusal::NotFound { kind, reference: id.to_string() })
 }

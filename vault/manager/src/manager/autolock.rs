@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
 use coffer_core::id::NodeId;
-use coffer_core::keys::seal::{Kind, OpenError, Plaintext, Sealed, seal};
+use coffer_core::keys::seal::{Kind, OpenError, Plaintext, Sealed};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{DISK_LOCK_TIMEOUT, LOCK_SILENCE_TIMEOUT};
+use coffer_core::state::State;
 use coffer_core::state::command::{Action, KeysAction, Refusal};
 use coffer_os::entropy;
 use coffer_raft::Freshness;
@@ -163,23 +164,18 @@ impl Manager {
             return Err(LockingError::DiskTimeout);
         }
 
-        let hostname = |id: String| {
-            let node = NodeId::parse(&id).ok().and_then(|id| state.node(id));
-            node.map_or(id, |node| node.hostname.clone())
-        };
-
         let mut unconfirmed = Vec::new();
         let mut unenrolled = Vec::new();
         for (id, peer_report) in self.wait_for_others(version, deadline).await {
             if !has_reached(&peer_report, version) {
-                unconfirmed.push(hostname(id));
+                unconfirmed.push(hostname(&state, id));
             } else if matches!(peer_report, PeerReport::Report(report) if report.has_unlock_problem)
             {
-                unenrolled.push(hostname(id));
+                unenrolled.push(hostname(&state, id));
             }
         }
         if self.locking.enrollment.problem().is_some() {
-            unenrolled.push(hostname(self.node_id().to_string()));
+            unenrolled.push(hostname(&state, self.node_id().to_string()));
         }
 
         Ok(LockProgress { unconfirmed, unenrolled })
@@ -241,10 +237,7 @@ impl Manager {
     ) -> Result<(), CallError> {
         let seal_context = Cluster::seal_context(self.membership().cluster, kind);
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
-            let ring = self.keys.ring();
-            let view = self.consensus.view();
-            let data_key = ring.sealing_key(view.state.key_in_use());
-            let sealed = seal(data_key, &seal_context, entropy::random(), value);
+            let sealed = self.seal_value(&self.consensus.view().state, &seal_context, value);
             match self.act_for(context.clone(), action(sealed)).await {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return other.map(drop),
@@ -252,6 +245,12 @@ impl Manager {
         }
         Err(Refusal::OldKey.into())
     }
+}
+
+/// Returns a node's hostname, or its ID if it has no record.
+fn hostname(state: &State, id: String) -> String {
+    let node = NodeId::parse(&id).ok().and_then(|id| state.node(id));
+    node.map_or(id, |node| node.hostname.clone())
 }
 
 fn has_reached(peer_report: &PeerReport, version: u32) -> bool {

@@ -35,6 +35,12 @@ pub struct Decided {
     pub problems: Vec<String>,
 }
 
+/// The commands that carry out a decision about some items.
+struct ItemChange<'a> {
+    items: Vec<&'a Item>,
+    actions: Vec<Action>,
+}
+
 impl Decision {
     /// Returns the names of the items that the decision would be about.
     pub fn preview(
@@ -47,6 +53,13 @@ impl Decision {
         let entries = select(state, permissions, report, self, patterns)?;
         let changed = entries.iter().map(|entry| entry.item.name().to_owned()).collect();
         Ok(Decided { changed, problems: Vec::new() })
+    }
+
+    /// Returns whether a pattern selects an item. A wildcard passes over the kinds of items that
+    /// the decision cannot apply to.
+    fn selects(self, state: &State, pattern: &str, item: &Item) -> bool {
+        item.name() == pattern
+            || (matches_item(pattern, item.name()) && self.applies_to(state, item))
     }
 
     /// Returns whether the decision makes sense for this kind of item.
@@ -112,34 +125,24 @@ impl Manager {
         };
         let entries = select(state, &permissions, report, decision, patterns)?;
 
+        // Record what the report has found, because a decision can only refer to recorded items.
         let duplicates = Duplicates::for_caller(&permissions);
         for step in state.case_steps(report, duplicates, self.now()) {
             self.act(Action::Case(step)).await?;
         }
 
         let mut decided = Decided::default();
-        let mut work = Vec::new();
-        if let Decision::Confirm | Decision::Accept = decision {
-            let is_accepted = decision == Decision::Accept;
-            let mut items = Vec::new();
-            for Entry { item, .. } in entries {
-                match state.require_settleable(item, is_accepted) {
-                    Ok(()) => items.push(item),
-                    Err(refusal) => decided.problems.push(refusal.to_string()),
-                }
+        let changes = match decision {
+            Decision::Confirm | Decision::Accept => {
+                plan_settlement(state, case, &entries, decision, note, &mut decided.problems)
             }
-            for batch in items.chunks(CASE_BATCH_MAX) {
-                let keys = batch.iter().map(|item| item.key.to_string()).collect();
-                let settle = CaseAction::Settle { case, keys, is_accepted, note: note.to_owned() };
-                work.push((batch.to_vec(), vec![Action::Case(settle)]));
+            Decision::Reopen | Decision::Adopt | Decision::Rotate | Decision::Force => {
+                entries.iter().map(|entry| plan_change(case, entry, decision)).collect()
             }
-        } else {
-            for entry in entries {
-                work.push((vec![&entry.item], actions(case, entry, decision)));
-            }
-        }
+        };
 
-        for (items, actions) in work {
+        // A refusal affects only its own items.
+        for ItemChange { items, actions } in changes {
             match self.act_in_order(context, actions).await {
                 Ok(()) => decided.changed.extend(items.iter().map(|item| item.name().to_owned())),
                 Err(CallError::Refused(refusal)) => decided.problems.push(refusal.to_string()),
@@ -178,8 +181,7 @@ impl Manager {
     }
 }
 
-/// Returns the items that a decision is about. A wildcard passes over the kinds that it cannot
-/// apply to.
+/// Returns the items that a decision is about. Every pattern but `*` must match at least one.
 fn select<'a>(
     state: &State,
     permissions: &Permissions,
@@ -192,16 +194,12 @@ fn select<'a>(
     }
 
     let is_reopening = decision == Decision::Reopen;
-    let matches = |item: &Item, pattern: &str| {
-        item.name() == pattern
-            || matches_item(pattern, item.name()) && decision.applies_to(state, item)
-    };
     let mut selected = Vec::new();
     for entry @ Entry { item, .. } in &report.entries {
         let is_candidate =
             if is_reopening { item.state.is_settled() } else { !item.state.is_closed() };
         if is_candidate
-            && patterns.iter().any(|pattern| matches(item, pattern))
+            && patterns.iter().any(|pattern| decision.selects(state, pattern, item))
             && permissions.may_see_item(&report.subject, item)
         {
             selected.push(entry);
@@ -209,7 +207,7 @@ fn select<'a>(
     }
 
     for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
-        if !selected.iter().any(|entry| matches(&entry.item, pattern)) {
+        if !selected.iter().any(|entry| decision.selects(state, pattern, &entry.item)) {
             let status = if is_reopening { "confirmed or accepted" } else { "open" };
             return Err(invalid(format!(
                 "no {status} item matches {pattern:?}, so nothing was changed. Use its full name from the report, such as prod/shop/DB or volume:shop"
@@ -242,21 +240,47 @@ fn allows_login(item: &Item) -> bool {
     item.kind == ItemKind::Access || is_credential && item.state == ItemState::Active
 }
 
-/// Returns the commands that reopen, adopt or rotate an item.
-fn actions(case: u64, entry: &Entry, decision: Decision) -> Vec<Action> {
+/// Plans to confirm or accept items in batches. The items that cannot be are added to `problems`.
+fn plan_settlement<'a>(
+    state: &State,
+    case: u64,
+    entries: &[&'a Entry],
+    decision: Decision,
+    note: &str,
+    problems: &mut Vec<String>,
+) -> Vec<ItemChange<'a>> {
+    let is_accepted = decision == Decision::Accept;
+    let mut items = Vec::new();
+    for entry in entries {
+        match state.require_settleable(&entry.item, is_accepted) {
+            Ok(()) => items.push(&entry.item),
+            Err(refusal) => problems.push(refusal.to_string()),
+        }
+    }
+
+    let changes = items.chunks(CASE_BATCH_MAX).map(|batch| {
+        let keys = batch.iter().map(|item| item.key.to_string()).collect();
+        let settle = CaseAction::Settle { case, keys, is_accepted, note: note.to_owned() };
+        ItemChange { items: batch.to_vec(), actions: vec![Action::Case(settle)] }
+    });
+    changes.collect()
+}
+
+/// Plans to reopen, adopt or rotate an item.
+fn plan_change(case: u64, entry: &Entry, decision: Decision) -> ItemChange<'_> {
     let key = entry.item.key.to_string();
-    if decision == Decision::Reopen {
-        return vec![Action::Case(CaseAction::Reopen(case, key))];
-    }
-    if decision == Decision::Adopt {
-        return vec![Action::Case(CaseAction::Adopt(case, key))];
-    }
-    if entry.item.kind == ItemKind::Certificates {
+    let is_forced = decision == Decision::Force;
+    let actions = match decision {
+        Decision::Reopen => vec![Action::Case(CaseAction::Reopen(case, key))],
+        Decision::Adopt => vec![Action::Case(CaseAction::Adopt(case, key))],
         // Services and volumes replace a revoked certificate and its key at once.
-        let revoke = |serial| Action::Cert(CertAction::Revoke(serial, Reason::KeyCompromise));
-        return entry.serials.iter().copied().map(revoke).collect();
-    }
-    vec![Action::Case(CaseAction::Rotate { case, key, is_forced: decision == Decision::Force })]
+        _ if entry.item.kind == ItemKind::Certificates => {
+            let revoke = |serial| Action::Cert(CertAction::Revoke(serial, Reason::KeyCompromise));
+            entry.serials.iter().copied().map(revoke).collect()
+        }
+        _ => vec![Action::Case(CaseAction::Rotate { case, key, is_forced })],
+    };
+    ItemChange { items: vec![&entry.item], actions }
 }
 
 fn invalid(text: impl Into<String>) -> CallError {

@@ -29,10 +29,12 @@ impl Manager {
         let authorize = || self.permissions_now(context.actor.as_ref()).require(&required);
         // Authorize first, so that a caller cannot occupy the queue of another team's key.
         if authorize().is_err() {
+            // Another manager may just have granted the permission.
             Box::pin(self.catch_up()).await?;
-            authorize().map_err(Refusal::from)?;
+            authorize()?;
         }
 
+        // Concurrent writes to one key would be sealed for the same version, so they take turns.
         let queue = self.key_queues.get_or_create(name.folded(), Mutex::default);
         let _guard = queue.lock().await;
 
@@ -56,17 +58,16 @@ impl Manager {
         context: RequestContext,
         action: KeyAction,
     ) -> Result<bool, CallError> {
-        let changed =
-            match self.act_for(context, Action::Secret(SecretAction::Consul(action))).await {
-                Err(CallError::Refused(Refusal::OutOfSequence)) => return Ok(false),
-                other => other?,
-            };
+        let action = Action::Secret(SecretAction::Consul(action));
+        let changed = match self.act_for(context, action).await {
+            Err(CallError::Refused(Refusal::OutOfSequence)) => return Ok(false),
+            other => other?,
+        };
         // The next write is sealed for the local state, so wait until it includes this change. The
         // change has succeeded even if the wait fails.
         if self.consensus.with_state(|state| state.index() < changed.index) {
-            Box::pin(self.consensus.read_with_freshness(Freshness::AtLeast(changed.index)))
-                .await
-                .ok();
+            let freshness = Freshness::AtLeast(changed.index);
+            Box::pin(self.consensus.read_with_freshness(freshness)).await.ok();
         }
         Ok(true)
     }

@@ -219,8 +219,8 @@ async fn apply_autolock(manager: &Arc<Manager>) -> Result<u32, FollowError> {
         Some(active) if !disk_key.is_locked() => {
             // Wait only briefly, because the disk must be locked before the new data key arrives.
             enrollment.prepare(&active);
-            wait_for_enrollment(manager, version, Instant::now() + KEY_AFTER_LOCK_DELAY / 4)
-                .await?;
+            let early_deadline = Instant::now() + KEY_AFTER_LOCK_DELAY / 4;
+            wait_for_enrollment(manager, version, early_deadline).await?;
             let _guard = manager.disk_lock().renewing.lock().await;
             in_background(manager, move |manager| lock(manager, &active)).await?;
             tracing::info!("autolock is on: this manager's disk is locked");
@@ -328,6 +328,7 @@ async fn retire_old_keys(manager: &Arc<Manager>) -> Result<(), FollowError> {
         return Ok(());
     }
 
+    // The identity file is among these, so a renewal must not write it at the same time.
     {
         let _guard = locking.renewing.lock().await;
         in_background(manager, write_small_files).await?;
@@ -343,20 +344,22 @@ async fn retire_old_keys(manager: &Arc<Manager>) -> Result<(), FollowError> {
         purge_old_log(manager).await?;
     }
 
-    in_background(manager, |manager| {
-        let locking = manager.disk_lock();
-        let newest = locking.disk_key.newest();
-        let log_key = manager.consensus().oldest_disk_key().unwrap_or(newest);
-        let audit_key = manager.audit().oldest_disk_key().unwrap_or(newest);
-        let oldest = log_key.min(audit_key);
-        if oldest > locking.disk_key.oldest_stored() {
-            let removal =
-                locking.disk_key.prepare_removal_before(oldest, &mut entropy::random::<24>)?;
-            locking.change(removal)?;
-        }
-        Ok(())
-    })
-    .await
+    in_background(manager, remove_unused_keys).await
+}
+
+/// Deletes the disk keys that neither the Raft log nor the audit log still needs.
+fn remove_unused_keys(manager: &Manager) -> Result<(), FollowError> {
+    let locking = manager.disk_lock();
+    let newest = locking.disk_key.newest();
+    let log_key = manager.consensus().oldest_disk_key().unwrap_or(newest);
+    let audit_key = manager.audit().oldest_disk_key().unwrap_or(newest);
+    let oldest = log_key.min(audit_key);
+    if oldest > locking.disk_key.oldest_stored() {
+        let removal =
+            locking.disk_key.prepare_removal_before(oldest, &mut entropy::random::<24>)?;
+        locking.change(removal)?;
+    }
+    Ok(())
 }
 
 fn is_old_log_purged(manager: &Manager) -> bool {

@@ -9,6 +9,7 @@ use std::fmt;
 use coffer_core::cluster::Signer;
 use coffer_core::limits::EXTERNAL_CA_TIMEOUT;
 use coffer_os::clock;
+use coffer_os::error_chain::chain;
 use coffer_pki::external::{self, CaResponseError, RESPONSE_BYTES_MAX, RequestedIdentity};
 use coffer_pki::public::PublicKey;
 use coffer_pki::url::HttpsUrl;
@@ -38,12 +39,7 @@ impl fmt::Display for ExternalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the external CA did not issue a certificate")?;
         for (url, error) in &self.0 {
-            write!(f, "; {url}: {error}")?;
-            let mut cause = error.source();
-            while let Some(source) = cause {
-                write!(f, ": {source}")?;
-                cause = source.source();
-            }
+            write!(f, "; {url}: {}", chain(error))?;
         }
         Ok(())
     }
@@ -86,24 +82,12 @@ async fn try_urls(
     body: &str,
     parse: impl Fn(&[u8], u64) -> Result<String, CaResponseError>,
 ) -> Result<String, ExternalError> {
-    let now_secs = || {
-        let local_secs = clock::now().secs();
-        node_tls.map_or(local_secs, |tls| tls.corrected_time(local_secs))
-    };
-
     let mut failures = Vec::new();
     for url in signer.external {
         let exchange = async {
-            let Signer { certificate, allows_tls12, .. } = *signer;
-            let tls = authority_client_config(certificate, node_tls, now_secs(), allows_tls12)?;
-            let route = https::route_to(url).await?;
-            let sending =
-                https::send(url, route, Some(tls), https::post_json(url), body.to_owned());
-            let response = https::require_success(sending.await?)?;
-            let response = https::read(response, RESPONSE_BYTES_MAX).await?;
-            Ok(parse(response.body(), now_secs())?)
+            let response = post(url, signer, node_tls, body).await?;
+            Ok(parse(&response, now_secs(node_tls))?)
         };
-
         match timeout(EXTERNAL_CA_TIMEOUT, exchange).await.unwrap_or(Err(CaUrlError::Timeout)) {
             Ok(certificate) => return Ok(certificate),
             Err(error) => failures.push((url.clone(), error)),
@@ -113,4 +97,24 @@ async fn try_urls(
     let error = ExternalError(failures);
     tracing::warn!("{error}");
     Err(error)
+}
+
+/// Posts a request to one of an external CA's URLs, and returns the body of a successful response.
+async fn post(
+    url: &HttpsUrl,
+    signer: &Signer<'_>,
+    node_tls: Option<&Tls>,
+    body: &str,
+) -> Result<coffer_http::Body, CaUrlError> {
+    let Signer { certificate, allows_tls12, .. } = *signer;
+    let tls = authority_client_config(certificate, node_tls, now_secs(node_tls), allows_tls12)?;
+    let route = https::route_to(url).await?;
+    let response =
+        https::send(url, route, Some(tls), https::post_json(url), body.to_owned()).await?;
+    Ok(https::read(https::require_success(response)?, RESPONSE_BYTES_MAX).await?.into_body())
+}
+
+fn now_secs(node_tls: Option<&Tls>) -> u64 {
+    let local_secs = clock::now().secs();
+    node_tls.map_or(local_secs, |tls| tls.corrected_time(local_secs))
 }

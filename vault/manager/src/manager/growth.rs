@@ -17,7 +17,10 @@ use super::{CallError, Manager};
 const PURGE_ATTEMPTS: usize = 32;
 
 /// An exceeded limit, and the name prefix that it applies to, if any.
-type Shortage = (CapacityError, Option<Names>);
+struct Shortage {
+    error: CapacityError,
+    prefix: Option<Names>,
+}
 
 /// The memory and tasks added by changes that this manager has proposed but that have not been
 /// applied yet. The key `None` holds the total, and the other keys hold a subtotal for each name
@@ -77,7 +80,7 @@ impl Manager {
                 let state = self.consensus.view().state;
                 match self.reserve(&state, actor, action) {
                     Ok(reservation) => return Ok(reservation),
-                    Err((error, _)) if purges == PURGE_ATTEMPTS => return Err(error.into()),
+                    Err(shortage) if purges == PURGE_ATTEMPTS => return Err(shortage.error.into()),
                     Err(shortage) => Box::pin(self.make_room(state, actor, action, shortage)),
                 }
             };
@@ -93,16 +96,20 @@ impl Manager {
         state: State,
         actor: Option<&Actor>,
         action: &Action,
-        (error, prefix): Shortage,
+        Shortage { error, prefix }: Shortage,
     ) -> Result<(), CallError> {
         let Times { era, stamp, now, .. } = self.times();
         let index = state.index();
+
+        // Purge only within one team: the one that is over its share, or else the one written to.
         let name = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
             let mut needs = state.required_permissions(action, now).into_iter();
             Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
         });
-        let ids = name.map(|name| state.plan_purge(&name, error));
-        let ids = ids.filter(|ids| !ids.is_empty()).ok_or(error)?;
+        let ids = name.map_or_default(|name| state.plan_purge(&name, error));
+        if ids.is_empty() {
+            return Err(error.into());
+        }
 
         let permissions = state.permissions(actor, now);
         let writer = permissions.names().next().and_then(|name| IdentityName::parse(name).ok());
@@ -120,6 +127,8 @@ impl Manager {
         self.catch_up().await.map(drop)
     }
 
+    /// Counts a change as in flight, and checks it against the budgets. Returns `None` for a change
+    /// that adds nothing.
     fn reserve(
         &self,
         state: &State,
@@ -132,24 +141,24 @@ impl Manager {
             return Ok(None);
         }
 
+        // Count first and check afterward, so that concurrent changes cannot miss each other.
         let prefixes = state.charged_prefixes(&state.permissions(actor, now), action, now);
         let (reservation, in_flight) = self.in_flight.count(growth, &prefixes);
         let total = in_flight.get(&None).copied().unwrap_or_default();
 
         // The rounds of root's schedules may use root's reserve.
         let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
-        let actor =
-            if matches!(state.round_of(action), Some((_, None))) { Some(&root) } else { actor };
-        state
-            .check_capacity(actor, growth, total, self.memory_budget)
-            .map_err(|error| (error, None))?;
+        let is_roots_round = state.round_of(action).is_some_and(|(_, author)| author.is_none());
+        let payer = if is_roots_round { Some(&root) } else { actor };
+        let checked = state.check_capacity(payer, growth, total, self.memory_budget);
+        checked.map_err(|error| Shortage { error, prefix: None })?;
 
         let share = Growth::share(self.memory_budget, self.prefix_share);
-        let in_flight: Vec<_> =
+        let by_prefix: Vec<_> =
             in_flight.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();
         for prefix in &prefixes {
-            let checked = state.check_prefix_share(prefix, growth, &in_flight, share);
-            checked.map_err(|error| (error, Some(prefix.clone())))?;
+            let checked = state.check_prefix_share(prefix, growth, &by_prefix, share);
+            checked.map_err(|error| Shortage { error, prefix: Some(prefix.clone()) })?;
         }
 
         Ok(Some(reservation))

@@ -130,6 +130,8 @@ impl Manager {
         Ok(self.read().await?.state.receipt(node))
     }
 
+    /// Queues a report and waits until it is stored.
+    ///
     /// Returns `false` if another caller took the report, and then failed or gave up. Before
     /// `due_at`, the report is only stored along with another caller's.
     async fn store_in_batch(
@@ -147,6 +149,8 @@ impl Manager {
             return Ok(outcome.is_ok());
         }
 
+        // Whichever caller holds the writer lock stores a batch for all. Repeat until this report
+        // has been part of one.
         loop {
             let mut refilled_at = tokio::select! {
                 biased;
@@ -164,6 +168,7 @@ impl Manager {
             let (reports, callers) = queue.take_batch();
             self.act(Action::Service(ServiceAction::ReportHolders(reports))).await?;
             for caller in callers {
+                // The caller may have given up in the meantime.
                 caller.send(()).ok();
             }
         }

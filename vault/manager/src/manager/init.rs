@@ -145,12 +145,12 @@ async fn init_cluster_in(
     let files = Files { dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
 
+    // Start Raft with this manager as the only voter, and commit the cluster's first command.
     let manager = Manager::start(files, limits).await?;
     let consensus = manager.consensus();
-    let bootstrapped = consensus.bootstrap(local_member(membership, &node)).await;
-    let creation = CreateCluster { cluster: root.cluster, node };
-    bootstrapped.map_err(ManagerError::from)?;
+    consensus.bootstrap(local_member(membership, &node)).await.map_err(ManagerError::from)?;
     consensus.wait_until_leader().await.map_err(CallError::from)?;
+    let creation = CreateCluster { cluster: root.cluster, node };
     manager.act(Action::Cluster(ClusterAction::Create(Box::new(creation)))).await?;
     Ok(manager)
 }
@@ -162,6 +162,7 @@ struct Root {
 }
 
 impl Root {
+    /// Generates the root CA, the default join tokens and the fingerprint key.
     fn new(
         keyring: &Keyring,
         membership: Membership,
@@ -178,12 +179,14 @@ impl Root {
             serial: entropy::random(),
         };
 
+        // Everything is sealed under the first data key.
         let seal_value = |kind, value: &[u8]| -> Sealed {
             let value = Plaintext::new(value.to_vec());
             seal(keyring.newest(), &Cluster::seal_context(id, kind), entropy::random(), &value)
         };
         let token = |kind| seal_value(kind, TokenSecret::new(entropy::random()).expose());
 
+        let fingerprint_key = Zeroizing::new(entropy::random::<32>());
         let cluster = Cluster {
             id,
             meta: placeholder_meta(),
@@ -191,10 +194,7 @@ impl Root {
             root_key: Some(seal_value(Kind::RootKey, document.expose())),
             worker_token: token(Kind::WorkerToken),
             manager_token: token(Kind::ManagerToken),
-            fingerprint_key: seal_value(
-                Kind::FingerprintKey,
-                &*Zeroizing::new(entropy::random::<32>()),
-            ),
+            fingerprint_key: seal_value(Kind::FingerprintKey, &*fingerprint_key),
             level: Level::FIRST,
             level_version: String::new(),
             unlock_key: unlock_key.map(|key| seal_value(Kind::UnlockKey, key.expose())),
@@ -228,11 +228,7 @@ pub(crate) fn generate_identity(
     let document = KeyDocument::generate(&random)?;
     let public_key = SigningKey::parse(document.expose(), &random)?.public_key();
     let issued = issue(cluster, root_key, node, Role::Manager, &public_key, clock::now())?;
-    let credentials = Credentials {
-        chain: issued.certificate.clone(),
-        key: Zeroizing::new(document.expose().to_vec()),
-        roots: cluster.bundle(),
-    };
+    let credentials = credentials_for(cluster, &issued, &document);
     Ok((issued, credentials))
 }
 
@@ -246,12 +242,13 @@ pub(crate) async fn identity_from_external_ca(
     let issued =
         issue_externally(cluster, None, node, Role::Manager, request.as_bytes(), &public_key)
             .await?;
-    let credentials = Credentials {
-        chain: issued.certificate.clone(),
-        key: Zeroizing::new(document.expose().to_vec()),
-        roots: cluster.bundle(),
-    };
+    let credentials = credentials_for(cluster, &issued, &document);
     Ok((issued, credentials))
+}
+
+fn credentials_for(cluster: &Cluster, issued: &Issued, key: &KeyDocument) -> Credentials {
+    let key = Zeroizing::new(key.expose().to_vec());
+    Credentials { chain: issued.certificate.clone(), key, roots: cluster.bundle() }
 }
 
 /// Creates a certificate request for a key.
@@ -281,18 +278,32 @@ pub(crate) fn local_node(
     peer_key: KeyPin,
 ) -> Node {
     Node {
-        id: membership.node,
-        meta: placeholder_meta(),
         hostname: options.hostname.clone(),
-        role: Role::Manager,
-        availability: Availability::Active,
         addr: options.addr.clone(),
         engine_version: env!("CARGO_PKG_VERSION").to_owned(),
         level: Level::max_supported(),
-        labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(membership.raft_id),
         raft_peer: RaftPeer::with_key(peer_key),
+        ..new_node(membership.node, issued)
+    }
+}
+
+/// Builds the record of a node about which nothing is known yet but its certificate.
+pub(super) fn new_node(id: NodeId, issued: Issued) -> Node {
+    Node {
+        id,
+        meta: placeholder_meta(),
+        hostname: String::new(),
+        role: issued.role,
+        availability: Availability::Active,
+        addr: String::new(),
+        engine_version: String::new(),
+        level: Level::FIRST,
+        labels: Labels::default(),
+        status: NodeStatus::Unknown,
+        raft_id: None,
+        raft_peer: RaftPeer::default(),
         pins: vec![issued.pin],
         certificate: issued.certificate,
         certificate_expiry_secs: issued.expiry_secs,

@@ -181,10 +181,8 @@ impl IssuerKeys {
         let cache = self.cache_for(policy, issuer);
         let cache = cache.borrow();
         let keys = issuer.keys.as_ref().or_else(|| cache.keys.usable(clock::now().secs()));
-        (
-            keys.map_or(0, |keys| keys.count()),
-            cache.error.as_ref().or(cache.login_error.as_ref()).cloned(),
-        )
+        let error = cache.error.as_ref().or(cache.login_error.as_ref());
+        (keys.map_or(0, |keys| keys.count()), error.cloned())
     }
 
     fn cache_for(&self, policy: &Policy, issuer: &Arc<Issuer>) -> watch::Sender<CachedKeys> {
@@ -227,29 +225,38 @@ pub(super) async fn fetch(
     issuer: &Issuer,
     outbound: Outbound,
 ) -> Result<KeySetResponse, FetchError> {
-    let get = async |url: &str| {
-        let url = HttpsUrl::parse(url)?;
-        let response = send(issuer, &url, Request::get(url.target()), String::new(), outbound);
-        Ok::<_, FetchError>(https::require_success(response.await?)?)
-    };
-
-    let fetching = async {
-        let name = issuer.url.as_str();
-        let discovery = get(&jwt::discovery_url(name)).await?.into_body();
-        let endpoints = issuer.client.as_ref().map(|_| Endpoints::parse(&discovery, name));
-        let endpoints = endpoints.transpose()?;
-        if let Some(keys) = issuer.keys.as_deref().cloned() {
-            return Ok(KeySetResponse { keys, cache_control: String::new(), endpoints });
-        }
-
-        let response = get(&jwt::parse_discovery_url(&discovery, name, "jwks_uri")?).await?;
-        let header = response.headers().get(CACHE_CONTROL).and_then(|header| header.to_str().ok());
-        let cache_control = header.unwrap_or_default().to_owned();
-        Ok(KeySetResponse { keys: KeySet::parse(response.body())?, cache_control, endpoints })
-    };
-
-    let fetched = timeout(FETCH_TIMEOUT, Box::pin(fetching)).await;
+    let fetched = timeout(FETCH_TIMEOUT, Box::pin(fetch_documents(issuer, outbound))).await;
     fetched.unwrap_or(Err(FetchError::Timeout(FETCH_TIMEOUT)))
+}
+
+async fn fetch_documents(
+    issuer: &Issuer,
+    outbound: Outbound,
+) -> Result<KeySetResponse, FetchError> {
+    let issuer_url = issuer.url.as_str();
+    let discovery = get(issuer, &jwt::discovery_url(issuer_url), outbound).await?.into_body();
+    // Only an OIDC provider, which has a client, needs endpoints.
+    let endpoints = issuer.client.as_ref().map(|_| Endpoints::parse(&discovery, issuer_url));
+    let endpoints = endpoints.transpose()?;
+    if let Some(keys) = issuer.keys.as_deref().cloned() {
+        return Ok(KeySetResponse { keys, cache_control: String::new(), endpoints });
+    }
+
+    let keys_url = jwt::parse_discovery_url(&discovery, issuer_url, "jwks_uri")?;
+    let response = get(issuer, &keys_url, outbound).await?;
+    let header = response.headers().get(CACHE_CONTROL).and_then(|header| header.to_str().ok());
+    let cache_control = header.unwrap_or_default().to_owned();
+    Ok(KeySetResponse { keys: KeySet::parse(response.body())?, cache_control, endpoints })
+}
+
+async fn get(
+    issuer: &Issuer,
+    url: &str,
+    outbound: Outbound,
+) -> Result<Response<coffer_http::Body>, FetchError> {
+    let url = HttpsUrl::parse(url)?;
+    let response = send(issuer, &url, Request::get(url.target()), String::new(), outbound).await?;
+    Ok(https::require_success(response)?)
 }
 
 /// Sends a request to one of an issuer's URLs. The name is resolved only once, so the addresses

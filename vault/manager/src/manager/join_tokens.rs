@@ -88,6 +88,7 @@ impl Manager {
 
         let view = self.read().await?;
         let node = view.state.find_node_or_dormant(reference).map_err(CallError::from)?;
+        // A node that is dormant after a restore has no current record, and returns as a worker.
         let role = view.state.node(node).map_or(Role::Worker, |node| node.role);
         let until_secs = self.now().secs().saturating_add(ttl_secs);
         self.act_for(context, Action::Node(NodeAction::Reenroll(node, until_secs))).await?;
@@ -100,7 +101,8 @@ impl Manager {
                 let ttl_secs = Some(ttl_secs);
                 let uses_max = Some(1);
                 let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(node) };
-                Some(self.create_token(RequestContext::default(), options).await?.1)
+                let (_, token) = self.create_token(RequestContext::default(), options).await?;
+                Some(token)
             }
         };
 

@@ -57,12 +57,7 @@ impl Manager {
         // Authorize first, so that a caller cannot occupy the queue of another team's secret.
         if authorize().is_err() {
             Box::pin(self.catch_up()).await?;
-            // Record the secret, so that the audit finds a denied change by its name.
-            if let Some(audited) = &context.audited {
-                let state = self.consensus.view().state;
-                let secret = state.secrets().by_name(&name.folded());
-                *audited.objects.lock() = secret.iter().map(|secret| secret.id).collect();
-            }
+            self.audit_secret_named(&context, name);
             authorize()?;
         }
 
@@ -72,21 +67,19 @@ impl Manager {
         for attempt in 0..PREPARE_ATTEMPTS {
             // The first attempt uses the local state, because a command that is based on an old
             // state is rejected when it is applied. Any other result needs the latest state.
-            if attempt > 0 {
+            let is_retry = attempt > 0;
+            if is_retry {
                 Box::pin(self.catch_up()).await?;
                 authorize()?;
             }
 
             let action = {
                 let state = self.consensus.view().state;
-                let existing = state.secrets().by_name(&name.folded());
-                let id = existing
-                    .map_or_else(|| ObjectId::from_entropy(entropy::random()), |secret| secret.id);
-                let version_index = existing.map(|secret| secret.meta.version_index);
-                match prepare(&state, Key { name: name.clone(), id, seen: version_index }) {
+                match prepare(&state, key_named(&state, name)) {
                     Ok(Some(action)) => Action::Secret(SecretAction::Kv(action)),
-                    _ if attempt == 0 => continue,
-                    other => return other.map(|_| KvChange::Skipped(Box::new(state))),
+                    Ok(None) | Err(_) if !is_retry => continue,
+                    Ok(None) => return Ok(KvChange::Skipped(Box::new(state))),
+                    Err(error) => return Err(error),
                 }
             };
 
@@ -97,6 +90,14 @@ impl Manager {
         }
 
         Err(CallError::from(Refusal::NumberTaken).into())
+    }
+
+    /// Adds a secret to a call's audit record, so that a denied change can be found by its name.
+    fn audit_secret_named(&self, context: &RequestContext, name: &SecretName) {
+        let Some(audited) = &context.audited else { return };
+        let state = self.consensus.view().state;
+        let secret = state.secrets().by_name(&name.folded());
+        *audited.objects.lock() = secret.iter().map(|secret| secret.id).collect();
     }
 
     /// Seals a secret's next version. Returns `None` for a patch that has no readable version to
@@ -119,12 +120,14 @@ impl Manager {
         }
 
         let object = merged.as_ref().unwrap_or(&write.object);
+        // An object that only wraps a raw value is stored as that value.
         let raw = kv::as_raw(&key.name, secret, object)?;
         let value = raw.as_ref().unwrap_or(object);
         check_template(secret.is_some_and(|secret| secret.is_template), value)
             .map_err(CallError::from)?;
         let form = self.form_of(Class::Secret, key.id, raw.is_none(), value)?;
 
+        // An imported version keeps its number.
         let (number, origin) = write.imported.unzip();
         let number = number.unwrap_or_else(|| secret.map_or(1, |secret| secret.next));
         let context = self.seal_context(Class::Secret, key.id, number);
@@ -170,8 +173,21 @@ impl Manager {
     }
 }
 
+/// Identifies the secret with this name as it is in `state`, with a new ID if there is none.
+fn key_named(state: &State, name: &SecretName) -> Key {
+    let existing = state.secrets().by_name(&name.folded());
+    let id = existing.map_or_else(|| ObjectId::from_entropy(entropy::random()), |secret| secret.id);
+    Key { name: name.clone(), id, seen: existing.map(|secret| secret.meta.version_index) }
+}
+
 impl From<AccessRefusal> for AccessError {
     fn from(refusal: AccessRefusal) -> Self {
         Self::Call(CallError::Refused(refusal.into()))
+    }
+}
+
+impl From<Refusal> for AccessError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Call(refusal.into())
     }
 }

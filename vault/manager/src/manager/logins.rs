@@ -81,6 +81,7 @@ impl Manager {
         let action = Action::Access(change.clone());
         self.check_permission(&context, &action).await?;
 
+        // Do not contact the issuer for a change that would be refused.
         let state = self.read().await?.state;
         state.policy().with_change(&change, self.now()).map_err(CallError::from)?;
         state.require_client_secrets(&change).map_err(CallError::from)?;
@@ -94,6 +95,7 @@ impl Manager {
 
         let index = self.act_for(context, action).await?.index;
 
+        // Cache the fetched keys, unless another change has already replaced the issuer.
         let view = self.read_as(Freshness::AtLeast(index)).await?;
         let policy = view.state.policy();
         if let Some(response) = response
@@ -118,30 +120,34 @@ impl Manager {
         let view = self.read().await?;
         let policy = view.state.policy();
 
-        // Try every issuer with this URL. Kubernetes clusters often share an issuer URL, and can
-        // only be told apart by their keys.
-        let mut entry = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
+        let entry = self.verify_with_any_issuer(policy, &jwt, request, &context).await?;
+        Ok(self.complete_jwt_login(context, policy, entry, jwt.digest(), per_jwt).await?)
+    }
+
+    /// Tries every issuer that has the JWT's issuer URL. Kubernetes clusters often share a URL, and
+    /// can only be told apart by their keys.
+    async fn verify_with_any_issuer(
+        &self,
+        policy: &Policy,
+        jwt: &Jwt<'_>,
+        request: &JwtRequest<'_>,
+        context: &RequestContext,
+    ) -> Result<JwtEntry, JwtLoginError> {
+        let mut failure = None;
         for issuer in policy.issuers() {
             if issuer.url.as_str() != jwt.claimed_issuer() || issuer.client.is_some() {
                 continue;
             }
-
-            // Prefer the error from an issuer that has signed the JWT.
-            let result = self.verify_jwt_login(policy, issuer, &jwt, request, &context).await;
-            let is_first = matches!(entry, Err(JwtLoginError::UnknownIssuer(_)));
-            let has_wrong_key = matches!(
-                result,
+            match self.verify_jwt_login(policy, issuer, jwt, request, context).await {
+                Ok(entry) => return Ok(entry),
+                // Prefer the error from an issuer that has signed the JWT.
                 Err(JwtLoginError::Jwt(JwtError::UnknownKey | JwtError::Signature))
-            );
-            if is_first || !has_wrong_key {
-                entry = result;
-            }
-            if entry.is_ok() {
-                break;
+                    if failure.is_some() => {}
+                Err(error) => failure = Some(error),
             }
         }
-
-        Ok(self.complete_jwt_login(context, policy, entry?, jwt.digest(), per_jwt).await?)
+        Err(failure
+            .unwrap_or_else(|| JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer()))))
     }
 
     async fn verify_jwt_login(
@@ -173,13 +179,7 @@ impl Manager {
         jwt: &'a Jwt<'_>,
         nonce: Option<&KeyDigest>,
     ) -> Result<Claims<'a>, JwtLoginError> {
-        let audience = jwt::audience(self.membership.cluster.as_str());
-        let root = self.consensus.with_state(|state| {
-            Some(RootDigest::of(&state.cluster()?.api_root.as_ref()?.certificate))
-        });
-        let pinned = root.as_ref().map(coffer_pki::login::audience);
-        let audience = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(audience);
-
+        let audience = self.expected_audience(jwt);
         let expected = ExpectedClaims {
             issuer: issuer.url.as_str(),
             audience: issuer.client.as_ref().map_or(&audience, |client| &client.id),
@@ -196,6 +196,18 @@ impl Manager {
         match verify(false).await? {
             Err(JwtError::UnknownKey | JwtError::Signature) => Ok(verify(true).await??),
             verified => Ok(verified?),
+        }
+    }
+
+    /// Returns the audience that names the API root if the JWT claims it, and otherwise the one
+    /// that names the cluster.
+    fn expected_audience(&self, jwt: &Jwt<'_>) -> String {
+        let root = self.consensus.with_state(|state| {
+            Some(RootDigest::of(&state.cluster()?.api_root.as_ref()?.certificate))
+        });
+        match root.as_ref().map(coffer_pki::login::audience) {
+            Some(audience) if jwt.claims_audience(&audience) => audience,
+            _ => jwt::audience(self.membership.cluster.as_str()),
         }
     }
 

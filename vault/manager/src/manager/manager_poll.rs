@@ -75,19 +75,20 @@ impl ManagerPoller<'_> {
 
         let mut statements: Vec<Statement> = Vec::new();
         while let Some((addr, response)) = calls.next().await {
-            match response {
-                Ok(response) => match authenticate_response(response, self.cluster, trusted) {
-                    Some(statement)
-                        if statements.iter().all(|other| other.from != statement.from) =>
-                    {
-                        statements.push(statement);
-                    }
-                    Some(_) => {}
-                    None => tracing::warn!(addr, "a manager responded with an unknown key"),
-                },
+            let response = match response {
+                Ok(response) => response,
                 Err(status) => {
                     tracing::debug!(addr, error = status.message(), "a manager is unreachable");
+                    continue;
                 }
+            };
+            let Some(statement) = authenticate_response(response, self.cluster, trusted) else {
+                tracing::warn!(addr, "a manager responded with an unknown key");
+                continue;
+            };
+            // A manager that responds at several addresses must count only once.
+            if statements.iter().all(|other| other.from != statement.from) {
+                statements.push(statement);
             }
         }
         statements

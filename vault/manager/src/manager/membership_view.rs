@@ -34,13 +34,14 @@ pub fn membership_view(raft_status: &RaftStatus, state: &State) -> MembershipVie
     });
     let next_voters =
         raft_status.members.iter().filter(|member| member.is_voter && !member.is_losing_vote);
+    let next_voters = next_voters.map(|member| member.raft_id).collect();
+
     MembershipView {
+        // Raft IDs start at 1, so 0 matches no member.
         leader: raft_status.leader.unwrap_or_default(),
         last_index: raft_status.last_index,
         membership_index: raft_status.membership_index,
-        next_voters: raft_status
-            .is_changing
-            .then(|| next_voters.map(|member| member.raft_id).collect()),
+        next_voters: raft_status.is_changing.then_some(next_voters),
         members: members.collect(),
         records: state.recorded_managers(),
     }

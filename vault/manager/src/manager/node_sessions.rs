@@ -16,7 +16,7 @@ use coffer_core::limits::MANAGERS_LISTED_MAX;
 use coffer_core::node::presence::{Presence, TooManySessions};
 use coffer_core::node::{Availability, Node, NodeStatus, Role, WorkerDescription};
 use coffer_core::service::assignment::Assignments;
-use coffer_core::state::command::{Action, ClusterAction, NodeAction, ObjectKind, Refusal};
+use coffer_core::state::command::{Action, ClusterAction, NodeAction, Refusal};
 use coffer_core::state::{CanaryOrders, State};
 use coffer_os::entropy;
 use coffer_os::throttle::Throttle;
@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::admission::not_found;
 use super::{CallError, Manager};
 
 /// How long the assignment stream stays open after a session ends, so that the node can receive its
@@ -280,26 +281,53 @@ impl Sessions {
         });
         leader.presence.retain(|id| state.node(id).is_some());
 
+        leader.status_changes(state, raft_status, now)
+    }
+
+    /// Registers a node's new session, which replaces any previous one.
+    fn begin(&self, id: NodeId, info: NodeSessionInfo) -> Result<NewSession, SessionError> {
+        let session = ObjectId::from_entropy(entropy::random());
+        let (session_info, receiver) = watch::channel(info);
+
+        let now = self.now();
+        let mut leader = self.leading.lock();
+        let leader = leader.as_mut().ok_or(SessionError::NotLeader)?;
+        leader.presence.begin_session(id, session, now)?;
+        let assigned = Arc::default();
+        let written = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
+        let live = LiveSession { session, session_info, assigned, stream_task: None, written };
+        leader.live.insert(id, live);
+        Ok(NewSession { session, session_info: receiver })
+    }
+}
+
+impl LeaderSessions {
+    /// Returns the nodes whose recorded status no longer matches their heartbeats.
+    fn status_changes(
+        &mut self,
+        state: &State,
+        raft_status: &RaftStatus,
+        now: Duration,
+    ) -> Vec<(NodeId, NodeStatus)> {
         // Raft members are monitored through Raft's heartbeats instead of their sessions. A newly
         // promoted node is not a member yet, so its session still counts.
-        let is_member = |node: &&Arc<Node>| {
+        let (members, others): (Vec<_>, Vec<_>) = state.nodes().partition(|node| {
             node.role == Role::Manager && raft_status.member_by_node_id(node.id.as_str()).is_some()
-        };
-        let (members, others): (Vec<_>, Vec<_>) = state.nodes().partition(is_member);
+        });
         for node in members {
-            leader.presence.record_member(node.id, now);
+            self.presence.record_member(node.id, now);
         }
 
         // A promoted node has no session while its unlock command stores a copy of the key.
         let has_autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
-        let is_enrolling = |node: &&Arc<Node>| {
-            has_autolock
+        let watched = others.into_iter().filter(|node| {
+            let is_enrolling = has_autolock
                 && node.status == NodeStatus::Ready
                 && node.raft_peer.peer_key.is_some()
-                && leader.presence.was_heard_within(node.id, ENROLLMENT_SILENCE, now)
-        };
-        let watched = others.into_iter().filter(|node| !is_enrolling(node));
-        leader.presence.changes(watched.map(|node| (node.id, node.status)), now)
+                && self.presence.was_heard_within(node.id, ENROLLMENT_SILENCE, now);
+            !is_enrolling
+        });
+        self.presence.changes(watched.map(|node| (node.id, node.status)), now)
     }
 }
 
@@ -347,28 +375,15 @@ impl Manager {
 
         // Use an up-to-date view, since the node may have just been removed.
         let view = self.read().await?;
-        let node = view.state.node(id).ok_or_else(|| unknown(id))?;
+        let node = view.state.node(id).ok_or_else(|| not_found(id))?;
 
-        let session = ObjectId::from_entropy(entropy::random());
         let state = &view.state;
         let info = session_info(state, node, &peers(state), &trust_bundle(state));
-        let (session_info, receiver) = watch::channel(info);
-
-        let sessions = self.sessions();
-        {
-            let now = sessions.now();
-            let mut leader = sessions.leading.lock();
-            let leader = leader.as_mut().ok_or(SessionError::NotLeader)?;
-            leader.presence.begin_session(id, session, now)?;
-            let assigned = Arc::default();
-            let written = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
-            let live = LiveSession { session, session_info, assigned, stream_task: None, written };
-            leader.live.insert(id, live);
-        }
+        let new_session = self.sessions().begin(id, info)?;
 
         self.record_description(node, description).await?;
         self.acknowledge(&view, id, trusted).await?;
-        Ok(NewSession { session, session_info: receiver })
+        Ok(new_session)
     }
 
     /// Records a worker's description if it has changed.
@@ -395,7 +410,7 @@ impl Manager {
         self.sessions().record_heartbeat(id, session)?;
         self.sessions().wait_for_write_permit(id, session).await?;
         let view = self.consensus().view();
-        let node = view.state.node(id).ok_or_else(|| unknown(id))?;
+        let node = view.state.node(id).ok_or_else(|| not_found(id))?;
         if let Err(error) = self.record_description(node, description).await {
             // The node sends the description again with its next heartbeat.
             tracing::debug!(%error, "cannot record a worker's description yet");
@@ -430,15 +445,11 @@ impl Manager {
     /// Records that a node has installed the expected root bundle, if `trusted` matches that
     /// bundle.
     async fn acknowledge(&self, view: &View, id: NodeId, trusted: &[u8]) -> Result<(), CallError> {
-        let trust = view
-            .state
-            .trust_update_for(id)
-            .filter(|instructions| instructions.bundle.as_bytes() == trusted);
+        let trust = view.state.trust_update_for(id);
+        let trust = trust.filter(|instructions| instructions.bundle.as_bytes() == trusted);
         let Some(ack) = trust.and_then(|instructions| instructions.ack) else { return Ok(()) };
-        match self
-            .act(Action::Cluster(ClusterAction::Root(RotationStep::Acknowledge(id, ack))))
-            .await
-        {
+        let action = Action::Cluster(ClusterAction::Root(RotationStep::Acknowledge(id, ack)));
+        match self.act(action).await {
             // The rotation has moved on, and the node will be sent a new bundle.
             Ok(_) | Err(CallError::Refused(Refusal::Root(_))) => Ok(()),
             Err(error) => Err(error),
@@ -456,11 +467,6 @@ impl Manager {
         self.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)]))).await?;
         Ok(())
     }
-}
-
-fn unknown(id: NodeId) -> CallError {
-    let refusal = Refusal::NotFound { kind: ObjectKind::Node, reference: id.to_string() };
-    CallError::Refused(refusal)
 }
 
 /// Records changes in node status. Fails only if consensus has stopped.
@@ -525,6 +531,7 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
             manager.sessions().end_all();
         }
 
+        // Holding the view while waiting would keep its whole state in memory.
         let last_index = view.state.workload_index();
         drop(view);
         let changed = views.wait_for(|view| view.state.workload_index() != last_index);

@@ -16,7 +16,7 @@ use coffer_core::secret::Class;
 use coffer_core::state::State;
 use coffer_http::{Body, encode_form, percent_encode};
 use coffer_os::error_chain::chain;
-use coffer_pki::jwt::Jwt;
+use coffer_pki::jwt::{Claims, Jwt, MergedClaims};
 use coffer_pki::oidc::{
     DeviceCodes, Endpoints, ResponseError, SecretMethod, Tokens, is_invalid_client,
 };
@@ -134,20 +134,11 @@ impl Manager {
         let tokens = exchange.redeem(grant).await?;
         let jwt = Jwt::parse(&tokens.id_token)?;
         // The device flow has no nonce.
-        let nonce = (!is_by_device_flow).then_some(&request.session);
+        let nonce = if is_by_device_flow { None } else { Some(&request.session) };
         let claims = self.verify_jwt(state.policy(), issuer, &jwt, nonce).await?;
         context.add_audit_note(&audit_note(&claims));
 
-        let merged = match &exchange.endpoints.user_info {
-            Some(url) if issuer.needs_user_info(&claims) && !tokens.access_token.is_empty() => {
-                let bearer = Zeroizing::new(format!("Bearer {}", *tokens.access_token));
-                let get = Request::get(url.target()).header(AUTHORIZATION, bearer.as_str());
-                let (status, body) = exchange.send(url, get, String::new()).await?;
-                let failed = |error| exchange.refusal(format_args!("UserInfo failed: {error}"));
-                Some(claims.with_user_info(status, &body).map_err(failed)?)
-            }
-            Some(_) | None => None,
-        };
+        let merged = exchange.add_user_info(&claims, &tokens).await?;
         let claims = merged.as_ref().map_or(claims, |merged| merged.claims());
 
         let entry = state.policy().entry_for(issuer, &claims, request, self.now());
@@ -202,6 +193,25 @@ impl<'a> Exchange<'a> {
         fields.push(("code_verifier", &grant.verifier));
         let (status, body) = self.post(&self.endpoints.token, &fields).await?;
         Tokens::parse(status, &body).map_err(|error| self.rejection(error))
+    }
+
+    /// Completes an ID token's claims from the UserInfo endpoint. Returns `None` if that is not
+    /// needed, or not possible.
+    async fn add_user_info(
+        &self,
+        claims: &Claims<'_>,
+        tokens: &Tokens,
+    ) -> Result<Option<MergedClaims>, JwtLoginError> {
+        let Some(url) = &self.endpoints.user_info else { return Ok(None) };
+        if !self.attempt.issuer.needs_user_info(claims) || tokens.access_token.is_empty() {
+            return Ok(None);
+        }
+
+        let bearer = Zeroizing::new(format!("Bearer {}", *tokens.access_token));
+        let request = Request::get(url.target()).header(AUTHORIZATION, bearer.as_str());
+        let (status, body) = self.send(url, request, String::new()).await?;
+        let merged = claims.with_user_info(status, &body);
+        merged.map(Some).map_err(|error| self.refusal(format_args!("UserInfo failed: {error}")))
     }
 
     /// Posts a form with the client's credentials, in a second way if the first is rejected.

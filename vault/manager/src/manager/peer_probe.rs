@@ -171,31 +171,46 @@ impl Manager {
         reply
     }
 
+    /// Probes one address, and applies what an authenticated peer reports.
     async fn probe(&self, addr: &str) -> Option<ProbeReply> {
         let membership = self.membership;
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
 
-        let local = (membership.node, membership.raft_id);
         let others = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
-        let members = others.chain([local]).collect();
+        let members = others.chain([(membership.node, membership.raft_id)]).collect();
         let announced = self.probed_address();
         let rollovers = self.probes.rollovers();
         let tip = self.consensus.view().tip();
 
         let start = Instant::now();
         let response = peers::probe(channel, membership, announced, &rollovers, members, tip).await;
-        let mut response = response.ok().filter(|response| response.node != membership.node)?;
+        let mut response = response.ok()?;
 
-        // A manager from an earlier recovery epoch was excluded itself, so its information is
-        // stale.
-        if response.recovery_epoch < membership.recovery_epoch {
+        // The address may be this manager's own. And a manager from an earlier recovery epoch was
+        // excluded itself, so its information is stale.
+        if response.node == membership.node || response.recovery_epoch < membership.recovery_epoch {
             return None;
         }
 
-        let has_later_epoch = response.recovery_epoch > membership.recovery_epoch;
-        let has_other_history = !has_later_epoch && self.has_other_history(&response);
+        let reply = self.evaluate_response(addr, key, &mut response);
+        if let Some(peer) = reply.peer
+            && !reply.has_later_epoch
+        {
+            self.consensus.stamps().record_peer(peer, response.clock, start.elapsed());
+            self.apply_probe_result(peer, addr, response);
+        }
+        Some(reply.trusted_part())
+    }
+
+    /// Works out what a response says about this manager, and discards the parts of it that belong
+    /// to another history.
+    fn evaluate_response(&self, addr: &str, key: KeyPin, response: &mut ProbeResult) -> ProbeReply {
+        let local = self.membership;
+        let has_later_epoch = response.recovery_epoch > local.recovery_epoch;
+        let has_other_history = !has_later_epoch && self.has_other_history(response);
+        let mut members = response.membership.members.iter();
         let reports_membership =
-            response.membership.members.iter().any(|member| (member.id, member.raft_id) == local);
+            members.any(|member| member.id == local.node && member.raft_id == local.raft_id);
 
         // What happened in another history did not happen in this one. Only a manager that has
         // stopped listens, because the others' history replaces its own when it is demoted.
@@ -207,9 +222,9 @@ impl Manager {
         }
 
         // A log that is shorter than this manager's lost promotion cannot report its removal.
-        let is_removed = response.removed.contains(&membership.raft_id)
-            || has_other_history && self.consensus.is_unlisted();
-        let reply = ProbeReply {
+        let is_removed = response.removed.contains(&local.raft_id)
+            || (has_other_history && self.consensus.is_unlisted());
+        ProbeReply {
             addr: addr.to_owned(),
             peer: self.authenticate(response.node, &response.rollovers, key),
             has_later_epoch,
@@ -218,15 +233,9 @@ impl Manager {
             reports_membership,
             reports_removal: !has_later_epoch && is_removed,
             shows_old_disk: !has_later_epoch
-                && (response.is_key_old || self.has_forgotten_leader(&response)),
-            reports_deletion: response.deleted.contains(&membership.raft_id),
-        };
-
-        if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
-            self.consensus.stamps().record_peer(peer, response.clock, start.elapsed());
-            self.apply_probe_result(peer, addr, response);
+                && (response.is_key_old || self.has_forgotten_leader(response)),
+            reports_deletion: response.deleted.contains(&local.raft_id),
         }
-        Some(reply.trusted_part())
     }
 
     fn has_other_history(&self, response: &ProbeResult) -> bool {

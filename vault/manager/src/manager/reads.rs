@@ -57,12 +57,10 @@ impl Manager {
     ) -> Result<u64, CallError> {
         let actor = context.actor.clone().unwrap_or(Actor::CLUSTER);
         let now = self.now();
-        let key = ReadKey::new(
-            &actor,
-            permissions.identity().map(|identity| identity.id),
-            versions.clone(),
-        );
+        let identity = permissions.identity().map(|identity| identity.id);
+        let key = ReadKey::new(&actor, identity, versions.clone());
 
+        // A denial takes precedence, so that other errors reveal nothing to the wrong caller.
         let readable = state.require_readable(&versions, now);
         let count = versions.len();
         let action = Action::Secret(SecretAction::Read(versions));
@@ -73,6 +71,7 @@ impl Manager {
             let binding = needs.first().and_then(|need| permissions.binding_for(need));
             Attribution::of(permissions, binding, String::new())
         };
+        // Classifying a read also counts it if it is a repeat.
         let classify = || self.audit.count_repeat(&key, &actor, attribute);
         if classify() == ReadKind::Repeat {
             return Ok(finish_repeat(&context, state));
@@ -89,8 +88,11 @@ impl Manager {
         let allowance = self.charge_read(&context, permissions, count)?;
         let index = Box::pin(self.act_for(context, action)).await?.index;
         self.audit.allow_repeats(key, &actor, allowance);
-        // Further sources have their own bound, so that any number of clients can poll.
-        if let Some(allowance) = allowance.filter(|_| kind == ReadKind::NewSource) {
+
+        // The same read from another source has its own limit, so that many clients can poll.
+        if kind == ReadKind::NewSource
+            && let Some(allowance) = allowance
+        {
             self.rate_limits.refund(RateLimitKind::Reads, allowance.caller);
         }
         Ok(index)

@@ -128,6 +128,15 @@ struct NewRoot {
     key: Option<KeyDocument>,
 }
 
+/// The certificates that connect the old and the new root, in PEM. Either may be empty.
+#[derive(Default)]
+struct CrossCertificates {
+    /// The new root, signed by the old one.
+    link: String,
+    /// The old root, signed by the new one.
+    back_link: String,
+}
+
 impl Manager {
     /// Asks a node to rotate its key and certificate. Returns once the request is committed; the
     /// node has a new certificate when `State::should_renew` is false for it again.
@@ -183,6 +192,7 @@ impl Manager {
         Ok(())
     }
 
+    /// Prepares the first step of a rotation, with the new root and its sealed key.
     async fn plan_root(
         &self,
         view: &View,
@@ -198,13 +208,13 @@ impl Manager {
         let to = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
         let new = new_root(cluster, to, options, self.wall_time().secs())?;
 
-        let (mut link, back_link) = if options.is_compromised {
-            (String::new(), String::new())
-        } else {
-            self.cross_sign(cluster, &new)?
-        };
-        if link.is_empty() && !options.is_compromised {
-            link = self.cross_sign_externally(cluster, &new).await?;
+        // A compromised key must neither vouch for the new root nor be vouched for by it.
+        let mut cross = CrossCertificates::default();
+        if !options.is_compromised {
+            cross = self.cross_sign(cluster, &new)?;
+            if cross.link.is_empty() {
+                cross.link = self.cross_sign_externally(cluster, &new).await?;
+            }
         }
 
         let seal_context = Cluster::root_seal_context(cluster.id, to);
@@ -220,8 +230,8 @@ impl Manager {
             options: Options { grace_secs: ROOT_GRACE_SECS, waits_for_all: options.is_for_all },
             certificate: new.certificate,
             key,
-            link,
-            back_link,
+            link: cross.link,
+            back_link: cross.back_link,
             lifetime_secs: options.lifetime_secs,
             external: options.external.clone(),
         })
@@ -229,7 +239,7 @@ impl Manager {
 
     /// Signs the new root with the old root's key, and the old root with the new root's key. Either
     /// certificate is an empty string if only an external CA has the key needed to sign it.
-    fn cross_sign(&self, cluster: &Cluster, new: &NewRoot) -> Result<(String, String), RootError> {
+    fn cross_sign(&self, cluster: &Cluster, new: &NewRoot) -> Result<CrossCertificates, RootError> {
         let random = entropy::source();
         let old_pem = cluster.root_certificate.as_str();
         let new_pem = new.certificate.as_str();
@@ -247,7 +257,7 @@ impl Manager {
         };
         let link = sign(new_pem, old_pem, old_key.as_ref().map(|key| key.expose()))?;
         let back_link = sign(old_pem, new_pem, new.key.as_ref().map(|key| key.expose()))?;
-        Ok((link, back_link))
+        Ok(CrossCertificates { link, back_link })
     }
 
     /// Asks the outgoing root's external CA to cross-sign the new root. Returns an empty string if
@@ -357,6 +367,7 @@ impl Manager {
     }
 }
 
+/// Imports the operator's root, or generates one.
 fn new_root(
     cluster: &Cluster,
     generation: Generation,
@@ -381,6 +392,7 @@ fn new_root(
         serial: entropy::random(),
     };
 
+    // An external CA can only cross-sign a root whose subject is encoded as CFSSL encodes it.
     let has_external_signer = cluster.root_key.is_none();
     let issue = if has_external_signer { issue_printable_root } else { issue_root };
     let certificate = issue(&plan, &key)?;

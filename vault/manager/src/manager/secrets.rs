@@ -89,6 +89,7 @@ impl Manager {
         Err(Refusal::OldKey.into())
     }
 
+    /// Gives each new object an ID, and seals its value as version 1.
     fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Result<Vec<NewObject>, CallError> {
         let ring = self.keys.ring();
         let key = ring.sealing_key(self.consensus.with_state(State::key_in_use));
@@ -146,6 +147,7 @@ impl Manager {
         Err(Refusal::NumberTaken.into())
     }
 
+    /// Seals each value for the number that its object's next version has in `state`.
     fn seal_next(
         &self,
         state: &State,
@@ -206,10 +208,8 @@ impl Manager {
         if let Some(key) = self.fingerprint_key.get() {
             return Ok(key.expose());
         }
-        let cluster = self
-            .consensus
-            .with_state(|state| state.cluster().cloned())
-            .ok_or(Refusal::NoCluster)?;
+        let cluster = self.consensus.with_state(|state| state.cluster().cloned());
+        let cluster = cluster.ok_or(Refusal::NoCluster)?;
         let key =
             self.open_internal(&cluster, Kind::FingerprintKey).map_err(|_| Refusal::OldKey)?;
         Ok(self.fingerprint_key.get_or_init(|| key).expose())

@@ -37,11 +37,8 @@ impl Manager {
         let service = self.find_service(&context, reference).await?;
         refuse_job_to_service(&service, &spec)?;
         // Only run this check for callers who may read the service's spec.
-        if self.permissions_now(context.actor.as_ref()).may(
-            Verb::Read,
-            Kind::Service,
-            service.spec.name.as_str(),
-        ) {
+        let permissions = self.permissions_now(context.actor.as_ref());
+        if permissions.may(Verb::Read, Kind::Service, service.spec.name.as_str()) {
             refuse_stale_pins(&service, &spec)?;
         }
         let id = service.id;
@@ -61,12 +58,8 @@ impl Manager {
         let service = self.find_service(&context, reference).await?;
         let id = service.id;
         let expected = expected.or(Some(service.meta.version_index));
-        self.change(
-            context,
-            vec![id.object()],
-            Action::Service(ServiceAction::Rollback(id, expected)),
-        )
-        .await
+        let action = Action::Service(ServiceAction::Rollback(id, expected));
+        self.change(context, vec![id.object()], action).await
     }
 
     /// Removes a service.
@@ -99,11 +92,8 @@ impl Manager {
         }
         drop(state);
         for batch in changes.chunks(TASK_CHANGES_MAX) {
-            self.act_for(
-                context.clone(),
-                Action::Service(ServiceAction::ChangeTasks(batch.to_vec())),
-            )
-            .await?;
+            let action = Action::Service(ServiceAction::ChangeTasks(batch.to_vec()));
+            self.act_for(context.clone(), action).await?;
         }
         Ok((changes.len(), engines))
     }

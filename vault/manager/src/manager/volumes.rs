@@ -12,6 +12,7 @@ use coffer_core::environment::parse_value;
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
 use coffer_core::name::Target;
+use coffer_core::node::Node;
 use coffer_core::secret::{VersionLabel, VersionRef, fields};
 use coffer_core::service::task::TaskMetadata;
 use coffer_core::service::volume::VolumeSpec;
@@ -172,6 +173,7 @@ impl Manager {
         .await
     }
 
+    /// Refuses an action that would break one of a volume's templates or variables.
     pub(super) async fn protect_volumes(
         &self,
         context: &RequestContext,
@@ -184,6 +186,7 @@ impl Manager {
         };
 
         let permissions = self.permissions(&before, context);
+        // Forcing skips the templates for a secret, but only the displacement check for the rest.
         let changes_secret = matches!(action, Action::Secret(_));
         if changes_secret && context.is_forced {
             return Ok(());
@@ -213,7 +216,7 @@ impl Manager {
         if changes_secret {
             text.push_str(". With --force, the volume keeps its present files");
         }
-        Err(Refusal::from(RefusalKind::Invalid.with_message(text)).into())
+        Err(RefusalKind::Invalid.with_message(text).into())
     }
 
     /// Finds a template that an action breaks. In a volume that the caller may not change, only the
@@ -255,6 +258,7 @@ impl Manager {
         Ok(None)
     }
 
+    /// Renders a volume's templates and checks its variables, and returns the failures.
     async fn render_volume(
         &self,
         state: &State,
@@ -263,14 +267,18 @@ impl Manager {
         // Limits the checks to one core, and to the memory of one volume.
         static TURN: Semaphore = Semaphore::const_new(1);
         let turn = TURN.acquire().await;
+
         let grants = volume.spec.task.grants.iter();
         let inputs = grants.filter_map(|grant| self.open_input(state, grant).transpose());
         let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+
+        // A template can depend on the node, so try a few of the volume's nodes, or else this one.
         let placed = state.nodes().filter(|node| volume.spec.admits(node));
         let mut nodes: Vec<_> = placed.take(NODES_CHECKED_MAX).cloned().collect();
         if nodes.is_empty() {
             nodes.extend(state.node(self.node_id()).cloned());
         }
+
         let facts = TaskMetadata {
             service: volume.id,
             service_name: volume.spec.name.to_string(),
@@ -278,30 +286,11 @@ impl Manager {
             slot: 0,
             team: String::new(),
         };
-        let task = TaskId::from_entropy(entropy::random());
         let contents = Arc::clone(&volume.spec.task);
 
         Ok(blocking_or_never(move || {
             let _turn = turn;
-            let mut failures: Vec<_> =
-                inputs.iter().filter_map(|input| input.check_variables(&contents)).collect();
-
-            for node in nodes {
-                let data = TemplateData {
-                    task,
-                    facts: &facts,
-                    node_id: node.id.as_str(),
-                    hostname: &node.hostname,
-                    os: Attribute::Os.value_for(&node),
-                    architecture: &node.machine.architecture,
-                };
-                let work = WorkBudget::default();
-                let templates = inputs.iter().filter(|input| input.is_template);
-                failures.extend(
-                    templates.filter_map(|template| template.render(&inputs, &data, &work)),
-                );
-            }
-            failures
+            find_failures(&inputs, &contents, &facts, &nodes)
         })
         .await)
     }
@@ -309,9 +298,9 @@ impl Manager {
     /// Decrypts the version that a grant delivers, or the one that a canary is about to try.
     fn open_input(&self, state: &State, grant: &Grant) -> Result<Option<Input>, CallError> {
         let Some(object) = state.any_value(grant.object) else { return Ok(None) };
-        let is_tried =
+        let has_canary =
             object.canary > 0 && grant.version == VersionRef::Label(VersionLabel::current());
-        let version = if is_tried { object.pending() } else { object.resolve(&grant.version) };
+        let version = if has_canary { object.pending() } else { object.resolve(&grant.version) };
         let Some(version) = version.or_else(|| object.current_version()) else { return Ok(None) };
 
         let mut content = self.open_version(grant.class, grant.object, version)?;
@@ -326,13 +315,36 @@ impl Manager {
             content = copy.map_err(super::ValueError::from)?;
         }
 
-        Ok(Some(Input {
-            grant: grant.clone(),
-            version: version.number,
-            is_template: object.is_template,
-            content,
-        }))
+        let is_template = object.is_template;
+        Ok(Some(Input { grant: grant.clone(), version: version.number, is_template, content }))
     }
+}
+
+/// Checks a volume's variables, and renders its templates for each of `nodes`.
+fn find_failures(
+    inputs: &[Input],
+    contents: &TaskSpec,
+    facts: &TaskMetadata,
+    nodes: &[Arc<Node>],
+) -> Vec<RenderFailure> {
+    let mut failures: Vec<_> =
+        inputs.iter().filter_map(|input| input.check_variables(contents)).collect();
+
+    let task = TaskId::from_entropy(entropy::random());
+    for node in nodes {
+        let data = TemplateData {
+            task,
+            facts,
+            node_id: node.id.as_str(),
+            hostname: &node.hostname,
+            os: Attribute::Os.value_for(node),
+            architecture: &node.machine.architecture,
+        };
+        let work = WorkBudget::default();
+        let templates = inputs.iter().filter(|input| input.is_template);
+        failures.extend(templates.filter_map(|template| template.render(inputs, &data, &work)));
+    }
+    failures
 }
 
 /// Returns whether a grant is a variable whose value can fail its volume. For a followed one,
@@ -372,9 +384,7 @@ impl Input {
         } else {
             return None;
         };
-
-        let grant = self.grant.clone();
-        Some(RenderFailure { grant, version: self.version, reason, missing_file: None })
+        Some(self.failure(reason))
     }
 
     /// Renders this template and discards the result, which is wiped when it is freed.
@@ -399,27 +409,30 @@ impl Input {
             .and_then(|template| template.render(data, Some(&mut look_up), work));
 
         let end = if self.grant.class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
-        let mut missing_file = None;
-        let reason = match rendered {
+        let error = match rendered {
             Ok(bytes) if bytes.len() < end => return None,
-            Ok(_) => format!("its result must be smaller than {end} bytes"),
-            Err(error) => {
-                // A computed name could be a secret's value.
-                let literal = format!("\"{last_name}\"");
-                let can_quote = matches!(error.fault, Fault::Target(_))
-                    && Target::parse(&last_name).is_ok()
-                    && text.windows(literal.len()).any(|window| window == literal.as_bytes());
-                missing_file = can_quote.then_some(literal);
-                format!("line {}: {}", error.line, error.fault)
+            Ok(_) => {
+                return Some(self.failure(format!("its result must be smaller than {end} bytes")));
             }
+            Err(error) => error,
         };
 
-        Some(RenderFailure {
-            grant: self.grant.clone(),
-            version: self.version,
-            reason,
-            missing_file,
-        })
+        // Quote a missing file's name only if the template spells it out. A computed name could be
+        // a secret's value.
+        let mut failure = self.failure(format!("line {}: {}", error.line, error.fault));
+        let literal = format!("\"{last_name}\"");
+        if matches!(error.fault, Fault::Target(_))
+            && Target::parse(&last_name).is_ok()
+            && text.windows(literal.len()).any(|window| window == literal.as_bytes())
+        {
+            failure.missing_file = Some(literal);
+        }
+        Some(failure)
+    }
+
+    fn failure(&self, reason: String) -> RenderFailure {
+        let grant = self.grant.clone();
+        RenderFailure { grant, version: self.version, reason, missing_file: None }
     }
 }
 
@@ -434,10 +447,8 @@ impl RenderFailure {
         if !permissions.may(Verb::See, *class, name.as_str()) {
             return format!("a template of volume {volume} cannot be rendered");
         }
-        let file = self
-            .missing_file
-            .as_ref()
-            .filter(|_| permissions.may(Verb::Read, *class, name.as_str()));
+        let may_read = permissions.may(Verb::Read, *class, name.as_str());
+        let file = if may_read { self.missing_file.as_ref() } else { None };
         let file = file.map_or_default(|file| format!(": {file}"));
         if let Some(variable) = &self.grant.variable {
             return format!(

@@ -7,7 +7,7 @@ mod tasks;
 
 use std::sync::Arc;
 
-use coffer_core::access::{AccessRefusal, RefusalKind, RequiredPermission};
+use coffer_core::access::{AccessRefusal, Permissions, RefusalKind, RequiredPermission};
 use coffer_core::id::{ObjectId, ServiceId};
 use coffer_core::keys::seal::{Plaintext, Sealed, wipe_stack};
 use coffer_core::state::State;
@@ -192,6 +192,7 @@ impl Manager {
         Ok(signed)
     }
 
+    /// Authorizes a user's request, and fills in its owner and the profile's defaults.
     fn build_user_request(
         &self,
         state: &State,
@@ -212,19 +213,10 @@ impl Manager {
         let profile = profile?;
 
         let variables = Variables { service: service.clone(), ..Variables::default() };
-        let owner = match (permissions.identity(), &context.actor) {
-            (Some(identity), _) => Owner::User(identity.name.as_str()).to_string(),
-            (None, Some(actor)) if actor.client.is_some() => Owner::User("tls-ca").to_string(),
-            (None, Some(actor)) if !permissions.is_root() => {
-                Owner::User(&format!("#{}", accounting_uid(actor.uid))).to_string()
-            }
-            (None, _) => String::new(),
-        };
-
         let request = CertificateRequest {
             profile: params.profile.clone(),
             requester: Requester::User,
-            owner,
+            owner: owner_of(context, &permissions),
             names: if params.names.is_empty() {
                 profile.default_names(&variables)
             } else {
@@ -237,6 +229,7 @@ impl Manager {
         };
         let request = if params.fit_to_profile { profile.clamp_request(request) } else { request };
 
+        // For the default profile, a violation of it is more helpful to report than the denial.
         match allowed {
             Ok(()) => Ok(request),
             Err(denied) => Err(profile.check_request(&request).err().unwrap_or(denied)),
@@ -255,6 +248,7 @@ impl Manager {
         let profile = state.workload().profile(&request.profile)?;
         let terms = profile.check_request(request)?;
 
+        // The expiry is known once the certificate is signed, and the index once it is recorded.
         let mut record = Record {
             serial: Serial::for_workload(entropy::random()),
             issuer: authority.active,
@@ -321,6 +315,18 @@ impl Manager {
     fn open_shared_key(&self, state: &State, id: ObjectId) -> Result<Guarded, CertError> {
         let context = Workload::seal_context(self.membership.cluster, id);
         Ok(self.open_guarded(&context, sealed_key(state, id)?)?)
+    }
+}
+
+/// Returns the name whose quota a user's certificate counts against. It is empty for root.
+fn owner_of(context: &RequestContext, permissions: &Permissions) -> String {
+    match (permissions.identity(), &context.actor) {
+        (Some(identity), _) => Owner::User(identity.name.as_str()).to_string(),
+        (None, Some(actor)) if actor.client.is_some() => Owner::User("tls-ca").to_string(),
+        (None, Some(actor)) if !permissions.is_root() => {
+            Owner::User(&format!("#{}", accounting_uid(actor.uid))).to_string()
+        }
+        (None, _) => String::new(),
     }
 }
 

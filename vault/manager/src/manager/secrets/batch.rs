@@ -6,6 +6,7 @@ use coffer_core::access::{Permissions, RefusalKind};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_core::name::SecretName;
+use coffer_core::number::saturate;
 use coffer_core::secret::trash::{TrashChange, TrashStep};
 use coffer_core::secret::{Class, VersionRef};
 use coffer_core::state::command::{Action, Batch, Refusal, SecretAction};
@@ -14,6 +15,9 @@ use coffer_os::simulation::blocking_or_never;
 
 use super::{NewSecret, NextVersion, Readers, check_template};
 use crate::manager::{AccessError, CallError, Manager, RequestContext, SEAL_ATTEMPTS};
+
+/// The maximum size of the values and labels that one batch copies.
+const COPY_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 
 /// The changes of a batch, as `SecretBatch` in the API describes them.
 #[derive(Default)]
@@ -36,6 +40,7 @@ impl Manager {
     ) -> Result<(u64, FolderNotices), AccessError> {
         for _ in 0..SEAL_ATTEMPTS {
             let before = self.read().await?.state;
+            // A client's retry gets the outcome of its first attempt.
             if let Some(outcome) = context.request.and_then(|id| before.requests().outcome(id)) {
                 let retried = super::Changed::from_outcome(before.index(), outcome.clone())?;
                 return Ok((retried.index, FolderNotices::default()));
@@ -56,15 +61,7 @@ impl Manager {
             let context = context.clone().forced_if(context.is_forced || is_undo);
 
             let (index, after) = if changes.is_dry_run {
-                // A dry run takes as much CPU time as the change itself.
-                let slot = self.take_queue_slot(&context, &permissions, &action).await;
-                let protected = self.protect_placeholders(&context, &action);
-                let after = self.simulate(&before, &context, action).await;
-                slot.finish();
-
-                let after = after.map_err(CallError::from)?;
-                protected.map_err(CallError::from)?;
-                (before.index(), after)
+                (before.index(), self.dry_run(&before, &context, &permissions, action).await?)
             } else {
                 match self.act_for(context.clone(), action).await {
                     Err(CallError::Refused(refusal)) if refusal.needs_reseal() => continue,
@@ -76,9 +73,28 @@ impl Manager {
             return Ok((index, blocking_or_never(describe).await));
         }
 
-        Err(CallError::from(Refusal::NumberTaken).into())
+        Err(Refusal::NumberTaken.into())
     }
 
+    /// Returns the state that an action would produce, or the reason why it would be refused.
+    async fn dry_run(
+        &self,
+        before: &State,
+        context: &RequestContext,
+        permissions: &Permissions,
+        action: Action,
+    ) -> Result<State, Refusal> {
+        // A dry run takes as much CPU time as the change itself.
+        let slot = self.take_queue_slot(context, permissions, &action).await;
+        let protected = self.protect_placeholders(context, &action);
+        let after = self.simulate(before, context, action).await;
+        slot.finish();
+
+        let after = after?;
+        protected.map(|()| after)
+    }
+
+    /// Plans the removals, restores, creations and new versions of a batch, in that order.
     fn plan_writes(
         &self,
         state: &State,
@@ -92,6 +108,7 @@ impl Manager {
 
         for (reference, index) in &changes.removed {
             let id = permissions.find_secret(state, class, reference)?.id;
+            // An index of 0 makes the removal unconditional.
             if *index != 0 {
                 expected.insert(id, *index);
             }
@@ -99,6 +116,7 @@ impl Manager {
         }
 
         for (name, number) in &changes.restored {
+            // If the secret has changed since `seen_index`, this expectation fails.
             if let Some(seen_index) = changes.seen_index
                 && let Ok(secret) = permissions.find_secret(state, class, name)
             {
@@ -121,6 +139,7 @@ impl Manager {
         Ok(Batch { expected, steps: steps.into_iter().map(Action::Secret).collect() })
     }
 
+    /// Plans the moves and copies of a batch.
     fn plan_transfers(
         &self,
         state: &State,
@@ -130,26 +149,23 @@ impl Manager {
         let mut steps = Vec::new();
         let mut bytes = 0;
         for (transfer, reference, name) in &changes.transfers {
-            let source = permissions
-                .find_source(state, *transfer, reference, name)
-                .map_err(CallError::from)?;
-            let step = Action::Secret(match transfer {
+            let source = permissions.find_source(state, *transfer, reference, name)?;
+            let step = match transfer {
                 Transfer::Move => SecretAction::Rename(source.id, name.clone()),
                 Transfer::Copy => self.plan_copy(state, source, name.clone())?,
-            });
+            };
 
-            if let Action::Secret(SecretAction::Copy(_, copy)) = &step {
-                bytes += copy.sealed.text.len()
-                    + usize::try_from(copy.labels.memory_bytes()).unwrap_or_default();
+            // A copy carries its value in the command, although the request did not.
+            if let SecretAction::Copy(_, copy) = &step {
+                bytes += copy.sealed.text.len() + saturate::<usize>(copy.labels.memory_bytes());
             }
-            if bytes > REQUEST_BYTES_MAX / 2 {
+            if bytes > COPY_BYTES_MAX {
                 let text = format!(
-                    "these secrets total more than {} bytes: copy fewer at a time",
-                    REQUEST_BYTES_MAX / 2
+                    "these secrets total more than {COPY_BYTES_MAX} bytes: copy fewer at a time"
                 );
                 return Err(super::transfer::invalid(text));
             }
-            steps.push(step);
+            steps.push(Action::Secret(step));
         }
         Ok(steps)
     }

@@ -25,22 +25,20 @@ impl Manager {
         for _ in 0..SEAL_ATTEMPTS {
             let state = self.read().await?.state;
             let permissions = self.permissions(&state, &context);
-            let object = permissions
-                .find_secret(&state, class, &patch.reference)
-                .map_err(CallError::from)?;
+            let object = permissions.find_secret(&state, class, &patch.reference)?;
             let required = RequiredPermission::new(Verb::Write, class, object.name.shared());
-            permissions.require(&required).map_err(|denied| CallError::Refused(denied.into()))?;
+            permissions.require(&required)?;
             if patch.expected.is_none() {
-                state.check_unconditional_write(class, object).map_err(CallError::from)?;
+                state.check_unconditional_write(class, object)?;
             }
 
-            let index = object.meta.version_index;
+            // The write is always conditional, or it could undo a concurrent change to a field.
             let next = NextVersion {
                 reference: object.id.to_string(),
                 value: self.apply_patch(class, object, &patch.value)?,
                 is_object: true,
                 expires: patch.expires,
-                expected: Some(patch.expected.unwrap_or(index)),
+                expected: Some(patch.expected.unwrap_or(object.meta.version_index)),
             };
 
             let rotating =
@@ -52,11 +50,10 @@ impl Manager {
 
             // The conflict is remembered under the request's ID, so the next attempt needs another.
             // A client's retry derives the same IDs, and finds the outcome of the last one.
-            let next_id = |id: RequestId| u128::from_le_bytes(id.0).wrapping_add(1).to_le_bytes();
-            context.request = context.request.map(next_id).map(RequestId);
+            context.request = context.request.map(next_request_id);
         }
 
-        Err(CallError::from(Refusal::NumberTaken).into())
+        Err(Refusal::NumberTaken.into())
     }
 
     /// Returns an object's current value with a merge patch applied. It does not check permissions.
@@ -70,9 +67,9 @@ impl Manager {
             let name = object.name.clone();
             let version = VersionRef::Label(VersionLabel::current());
             let refusal = Refusal::NoVersion { kind: class.into(), name, version };
-            return Err(CallError::from(refusal).into());
+            return Err(refusal.into());
         };
-        self.refuse_deleted(object).map_err(CallError::from)?;
+        self.refuse_deleted(object)?;
         if !current.form.is_object() {
             return Err(CallError::from(FieldsError::Raw).into());
         }
@@ -81,4 +78,8 @@ impl Manager {
         let merged = fields::merge(&before, patch).and_then(|merged| Ok(merged.checked(class)?));
         Ok(merged.map_err(CallError::from)?)
     }
+}
+
+fn next_request_id(RequestId(bytes): RequestId) -> RequestId {
+    RequestId(u128::from_le_bytes(bytes).wrapping_add(1).to_le_bytes())
 }

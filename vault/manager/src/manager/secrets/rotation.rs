@@ -35,6 +35,7 @@ impl Manager {
             password::generate(schedule.length, |buffer| entropy::fill(buffer)).to_vec(),
         );
 
+        // If the secret is a JSON object, the password goes into a copy of its current fields.
         let object = secret.current_version().filter(|current| current.form.is_object());
         let mut has_other_user = false;
         if let Some(current) = object {
@@ -52,6 +53,7 @@ impl Manager {
             expires: None,
         };
 
+        // No task gets the version yet: the later steps of the round roll it out.
         let context = RequestContext::default();
         let readers = Readers::First(0);
         let mut sealed = self.seal_next(state, &context, Class::Secret, &[next], readers, None)?;

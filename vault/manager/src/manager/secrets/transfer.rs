@@ -40,8 +40,7 @@ impl Manager {
     ) -> Result<Changed, AccessError> {
         let state = self.read().await?.state;
         let permissions = self.permissions(&state, &context);
-        let source = permissions.find_source(&state, Transfer::Copy, reference, &name);
-        let source = source.map_err(CallError::from)?;
+        let source = permissions.find_source(&state, Transfer::Copy, reference, &name)?;
         for _ in 0..SEAL_ATTEMPTS {
             let action = self.plan_copy(&state, source, name.clone())?;
             match self.act_for(context.clone(), Action::Secret(action)).await {
@@ -49,7 +48,7 @@ impl Manager {
                 other => return Ok(other?),
             }
         }
-        Err(CallError::from(Refusal::OldKey).into())
+        Err(Refusal::OldKey.into())
     }
 
     pub(super) fn plan_copy(
@@ -87,25 +86,13 @@ impl Manager {
         let mut existing = Vec::new();
         let mut versions = Vec::new();
         for draft in drafts {
-            let Some(secret) = state.secrets().by_name(&draft.name.folded()) else {
-                missing.push(draft);
-                continue;
-            };
-            let NewSecret { name, value, is_object, is_template, expiry, .. } = draft;
-            if is_template != secret.is_template {
-                return Err(invalid(format!(
-                    "secret '{name}' is a template in either the backup or the cluster, but not in both. Rename the existing secret first with 'coffer secret mv'"
-                )));
+            match state.secrets().by_name(&draft.name.folded()) {
+                Some(secret) => {
+                    existing.push(draft.name.clone());
+                    versions.push(restored_version(secret, draft)?);
+                }
+                None => missing.push(draft),
             }
-
-            let reference = secret.id.to_string();
-            // The write is conditional, because the secret may require check-and-set.
-            let expected = Some(secret.meta.version_index);
-            // Zero keeps the restored value from inheriting a newer value's date.
-            let has_dates = !secret.expiry().dates.is_empty();
-            let expires = expiry.date.or_else(|| has_dates.then(Timestamp::default));
-            versions.push(NextVersion { reference, value, is_object, expected, expires });
-            existing.push(name);
         }
 
         let mut restored = Vec::new();
@@ -119,17 +106,35 @@ impl Manager {
             let is_partial = !restored.is_empty();
             restored.extend(missing.iter().map(|draft| (draft.name.clone(), 1)));
             match self.create_secrets(context, Class::Secret, missing).await {
+                Ok(_) => {}
                 Err(error) if is_partial => {
                     return Err(invalid(format!(
                         "the existing secrets were restored, but creating the others failed: {error}"
                     )));
                 }
-                created => created?,
-            };
+                Err(error) => return Err(error.into()),
+            }
         }
 
         Ok(restored)
     }
+}
+
+/// Turns a secret from a backup into the next version of the existing secret with its name.
+fn restored_version(secret: &Secret, draft: NewSecret) -> Result<NextVersion, AccessError> {
+    let NewSecret { name, value, is_object, is_template, expiry, .. } = draft;
+    if is_template != secret.is_template {
+        return Err(invalid(format!(
+            "secret '{name}' is a template in either the backup or the cluster, but not in both. Rename the existing secret first with 'coffer secret mv'"
+        )));
+    }
+
+    // The write is conditional, because the secret may require check-and-set.
+    let expected = Some(secret.meta.version_index);
+    // Zero keeps the restored value from inheriting a newer value's date.
+    let has_dates = !secret.expiry().dates.is_empty();
+    let expires = expiry.date.or_else(|| has_dates.then(Timestamp::default));
+    Ok(NextVersion { reference: secret.id.to_string(), value, is_object, expected, expires })
 }
 
 /// Decrypts the current version of each of these secrets in a backup.
@@ -149,6 +154,7 @@ fn decrypt_backup_secrets(
         let version = readable_current(state, secret, backup.header.taken_at)?;
         let Version { number, sealed, .. } = version;
 
+        // The secrets go into the log, so they are limited like a request that contains them.
         let labels_bytes = usize::try_from(secret.labels.memory_bytes()).unwrap_or_default();
         bytes += sealed.text.len() + name.as_str().len() + labels_bytes;
         if bytes > REQUEST_BYTES_MAX {
@@ -172,7 +178,7 @@ fn readable_current<'a>(
     secret: &'a Secret,
     now: Timestamp,
 ) -> Result<&'a Version, AccessError> {
-    state.refuse_deleted(secret, secret.current(), now).map_err(CallError::from)?;
+    state.refuse_deleted(secret, secret.current(), now)?;
     let name = &secret.name;
     let current = secret.current_version();
     current.ok_or_else(|| invalid(format!("secret '{name}' has no readable current version")))

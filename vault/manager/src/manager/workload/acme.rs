@@ -2,6 +2,7 @@
 //! neither write to the Raft log nor use up anyone's rate limit.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use coffer_core::acme::limits::ACCOUNT_NONCES_KEPT;
 use coffer_core::acme::{
@@ -12,10 +13,12 @@ use coffer_core::keys::seal::wipe_stack;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::state::{AcmePlan, AcmeUpdate, State};
-use coffer_core::workload::Requester;
+use coffer_core::time::Timestamp;
+use coffer_core::workload::{CertificateRequest, Requester};
 use coffer_os::entropy;
 use coffer_pki::acme::{Jws, Nonce, Problem};
 use coffer_pki::pem::encode_url;
+use coffer_pki::workload::{Reason, Serial, SubjectKey};
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
@@ -65,9 +68,10 @@ impl Manager {
             Ok(id)
         };
 
-        let created = (retry_on_conflict(create).await?, Zeroizing::new(encode_url(&bytes)));
+        let id = retry_on_conflict(create).await?;
+        let text = Zeroizing::new(encode_url(&bytes));
         wipe_stack();
-        Ok(created)
+        Ok((id, text))
     }
 
     /// Returns a nonce that every manager accepts.
@@ -92,6 +96,7 @@ impl Manager {
         retry_on_conflict(|| self.try_acme(context, url, jws, std::mem::take(&mut is_first))).await
     }
 
+    /// Makes one attempt at a request. Only the first spends the nonce, which a retry reuses.
     async fn try_acme(
         &self,
         context: &RequestContext,
@@ -110,50 +115,31 @@ impl Manager {
         }
 
         let address = context.actor.as_ref().and_then(|actor| actor.address);
-        let require_source =
-            |id| state.acme().key(id).map_or(Ok(()), |key| key.require_source(address));
         if let Some(account) = &sender.account {
-            require_source(account.external_key)?;
+            require_source(&state, address, account.external_key)?;
         }
 
-        let address = address.map_or_default(|address| address.to_string());
-        let client = format!("account {account} at {address}");
+        let source = address.map_or_default(|address| address.to_string());
+        let client = format!("account {account} at {source}");
         let open_key = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
         let (step, binding) = match state.plan_acme(&sender, new_id(), now, open_key)? {
             AcmePlan::Reply(reply) => return Ok(reply),
             AcmePlan::Change(step) => (step, None),
             AcmePlan::Register(step, binding) => (step, Some(binding)),
             AcmePlan::Sign { order, request, key } => {
-                if let Requester::Acme { key, .. } = request.requester {
-                    self.count_acme_change(&state, key, account)?;
-                }
-                let SignedCertificate { record, chain, .. } =
-                    self.sign_certificate(&state, &request, &key)?;
-                // `notAfter` was converted to a lifetime, which is too long if the clock has since
-                // ticked.
-                if request.ttl_secs.is_some() && record.issued_secs != now.secs() {
-                    return Err(Refusal::NumberTaken.into());
-                }
-                (ClientStep::Finalize { order, record: Box::new(record), chain }, None)
+                (self.sign_order(&state, account, order, &request, &key, now)?, None)
             }
-            // A certificate can be revoked only once, so the cluster need not record the nonce.
             AcmePlan::Revoke(serial, reason) => {
-                let client = match sender.account {
+                let revoker = match sender.account {
                     Some(_) => client,
-                    None => format!("the certificate's key at {address}"),
+                    None => format!("the certificate's key at {source}"),
                 };
-                let suffix = *serial.bytes().last_chunk().expect("a serial number has 20 bytes");
-                let limit_key = LimitKey::Identity(ObjectId::from_entropy(suffix));
-                self.charge_rate_limit(RateLimitKind::AcmeFinal, limit_key)?;
-
-                let action = AcmeAction::Revoke(serial, reason, client);
-                self.propose_with_queue_slot(&state, LimitKey::AcmeClients, action).await?;
-                return Ok(AcmeReply::Revoked);
+                return self.revoke_for_client(&state, serial, reason, revoker).await;
             }
         };
 
         if let ClientStep::Register { external_key, .. } = step {
-            require_source(external_key)?;
+            require_source(&state, address, external_key)?;
         }
 
         let change = ClientChange {
@@ -168,6 +154,45 @@ impl Manager {
             (AcmeReply::Account(account), Some(binding)) => AcmeReply::NewAccount(account, binding),
             (reply, _) => reply,
         })
+    }
+
+    /// Signs the certificate for an order, and returns the step that records it.
+    fn sign_order(
+        &self,
+        state: &State,
+        account: ObjectId,
+        order: ObjectId,
+        request: &CertificateRequest,
+        key: &SubjectKey,
+        planned_at: Timestamp,
+    ) -> Result<ClientStep, CertError> {
+        if let Requester::Acme { key, .. } = request.requester {
+            self.count_acme_change(state, key, account)?;
+        }
+        let SignedCertificate { record, chain, .. } = self.sign_certificate(state, request, key)?;
+        // `notAfter` was converted to a lifetime, which is too long if the clock has since ticked.
+        if request.ttl_secs.is_some() && record.issued_secs != planned_at.secs() {
+            return Err(Refusal::NumberTaken.into());
+        }
+        Ok(ClientStep::Finalize { order, record: Box::new(record), chain })
+    }
+
+    /// Revokes a certificate. That works only once, so the cluster need not record the nonce.
+    async fn revoke_for_client(
+        &self,
+        state: &State,
+        serial: Serial,
+        reason: Reason,
+        client: String,
+    ) -> Result<AcmeReply, CertError> {
+        // The client may have no account, so the rate limit applies to the certificate.
+        let suffix = *serial.bytes().last_chunk().expect("a serial number has 20 bytes");
+        let limit_key = LimitKey::Identity(ObjectId::from_entropy(suffix));
+        self.charge_rate_limit(RateLimitKind::AcmeFinal, limit_key)?;
+
+        let action = AcmeAction::Revoke(serial, reason, client);
+        self.propose_with_queue_slot(state, LimitKey::AcmeClients, action).await?;
+        Ok(AcmeReply::Revoked)
     }
 
     async fn propose_acme(
@@ -222,6 +247,11 @@ impl Manager {
         }
         Ok(())
     }
+}
+
+/// Checks that an external key may be used from the client's address.
+fn require_source(state: &State, address: Option<IpAddr>, key: ObjectId) -> Result<(), CertError> {
+    Ok(state.acme().key(key).map_or(Ok(()), |key| key.require_source(address))?)
 }
 
 fn new_id() -> ObjectId {

@@ -59,15 +59,15 @@ impl Manager {
         .await
     }
 
+    /// Returns the command that makes a change in the current phase, or `None` if none is needed.
     pub(crate) fn ca_action(
         &self,
         state: &State,
         change: &CaChange,
     ) -> Result<Option<CertAction>, CertError> {
         let current = state.workload().authority.as_deref();
-        let (phase, version) =
-            current.map_or((Phase::Stable, 0), |authority| (authority.phase, authority.version));
-        let refuse = |reason: &str| Err(invalid(format!("{reason}; see: coffer cert ca")).into());
+        let phase = current.map_or(Phase::Stable, |authority| authority.phase);
+        let version = current.map_or(0, |authority| authority.version);
 
         let new = match (change, phase) {
             (CaChange::Create, _) if current.is_some() => return Ok(None),
@@ -84,12 +84,14 @@ impl Manager {
             (CaChange::Abort, Phase::Distributing { .. }) => {
                 return Ok(Some(CertAction::Abort(version)));
             }
-            (_, Phase::Stable) => return refuse("no root rotation is in progress"),
+            (_, Phase::Stable) => return Err(wrong_phase("no root rotation is in progress")),
             (_, Phase::Distributing { .. }) => {
-                return refuse("the new root is not in use yet: pass --continue first");
+                return Err(wrong_phase("the new root is not in use yet: pass --continue first"));
             }
             (_, Phase::Reissuing) => {
-                return refuse("the new root is already in use: pass --finish to drop the old one");
+                return Err(wrong_phase(
+                    "the new root is already in use: pass --finish to drop the old one",
+                ));
             }
         };
 
@@ -120,13 +122,8 @@ impl Manager {
             sign_with(&root.certificate, root_key, |root| root.create_signing_ca(&self.ca_plan()))?;
         let (id, key) = self.seal_workload_key(state, created.key.expose());
         let signer = parse_ca(id, root.id, created.certificate)?;
-        Ok(Replacement {
-            expected: 0,
-            root: None,
-            signer,
-            keys: vec![(id, key)],
-            is_immediate: false,
-        })
+        let keys = vec![(id, key)];
+        Ok(Replacement { expected: 0, root: None, signer, keys, is_immediate: false })
     }
 
     /// Signs a new root with the current one, if that is still valid and the cluster has its key.
@@ -140,26 +137,25 @@ impl Manager {
         Ok(Ca { cross, ..root })
     }
 
+    /// Prepares to install an operator's signing CA, along with its root if that is a new one.
     fn import_ca(
         &self,
         state: &State,
         chain: &str,
         key: Option<&KeyDocument>,
     ) -> Result<Replacement, CertError> {
-        let check = |key: &[u8]| {
-            let imported =
-                import(chain, key, self.wall_time().secs(), &entropy::source()).map_err(invalid)?;
-            require_renewable(state, &imported, key, self.wall_time().secs()).map(|()| imported)
-        };
-
-        let (imported, id, keys) = match (key, state.workload().requested_key) {
+        // The key for a pending CSR is already in the state, but an operator's has to be added.
+        let mut keys = Vec::new();
+        let (imported, signer_id) = match (key, state.workload().requested_key) {
             (Some(key), _) => {
-                let imported = check(key.expose())?;
+                let imported = self.verify_import(state, chain, key.expose())?;
                 let (id, sealed) = self.seal_workload_key(state, key.expose());
-                (imported, id, vec![(id, sealed)])
+                keys.push((id, sealed));
+                (imported, id)
             }
             (None, Some(id)) => {
-                (check(self.open_workload_key(state, id)?.expose())?, id, Vec::new())
+                let key = self.open_workload_key(state, id)?;
+                (self.verify_import(state, chain, key.expose())?, id)
             }
             (None, None) => {
                 let text = "pass the signing CA's key, or first run: coffer cert ca request";
@@ -177,9 +173,23 @@ impl Manager {
             }
         };
 
-        let signer =
-            Ca { expiry_secs: imported.not_after_secs, ..parse_ca(id, root_id, imported.chain)? };
+        let signer = Ca {
+            expiry_secs: imported.not_after_secs,
+            ..parse_ca(signer_id, root_id, imported.chain)?
+        };
         Ok(Replacement { expected: 0, root, signer, keys, is_immediate: false })
+    }
+
+    fn verify_import(
+        &self,
+        state: &State,
+        chain: &str,
+        key: &[u8],
+    ) -> Result<ImportedChain, CertError> {
+        let imported =
+            import(chain, key, self.wall_time().secs(), &entropy::source()).map_err(invalid)?;
+        require_renewable(state, &imported, key, self.wall_time().secs())?;
+        Ok(imported)
     }
 
     /// Returns a CSR for a signing CA. The key stays the same until its certificate is imported.
@@ -217,6 +227,7 @@ impl Manager {
         let now = self.wall_time();
         let authority = require_authority(&state)?;
 
+        // The lists are reused until the CA or a revocation changes, or the hour is over.
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
         if let Some((cached_stamp, crls)) = &*cached
@@ -249,6 +260,10 @@ impl Manager {
         })
         .await
     }
+}
+
+fn wrong_phase(reason: &str) -> CertError {
+    invalid(format!("{reason}; see: coffer cert ca")).into()
 }
 
 /// Rejects a root that has the same key as the nodes' current or next root CA.

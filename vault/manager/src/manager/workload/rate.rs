@@ -45,11 +45,14 @@ impl SigningRates {
         let now_ns = now.nanos();
 
         let Allowances { full_at_ns, prune_at } = &mut *self.0.lock();
+        // Drop the full allowances each time the map has doubled, to keep this cheap on average.
         if full_at_ns.len() >= *prune_at {
             full_at_ns.retain(|_, at_ns| *at_ns > now_ns);
             *prune_at = 2 * full_at_ns.len();
         }
 
+        // Each certificate delays the time at which the allowance is full by its share of an hour.
+        // The allowance is used up when that time is an hour away.
         let at_ns = full_at_ns.entry((profile.clone(), requester.clone(), grant)).or_default();
         *at_ns = refill(*at_ns, now_ns);
         let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));

@@ -101,24 +101,26 @@ impl Manager {
                 let _permit = self.acquire_team_permit(&request).await;
                 let csr = Csr::parse(&params.csr).map_err(invalid)?;
                 let signed = self.sign_certificate(&state, &request, &csr.key)?;
-                (params.held, leaf) = (Some(signed.record.serial), Some(signed.leaf));
+                params.held = Some(signed.record.serial);
+                leaf = Some(signed.leaf);
                 state = self.commit(CertAction::Record(Box::new(signed.record), None)).await?;
             }
             TaskCertificatePlan::Generate(request, _) => {
-                let renewing = self
-                    .signing
-                    .renewing
-                    .get_or_create(request.requester.service(), Default::default);
+                // A service's tasks all ask at once. The first renews the shared certificate, and
+                // the others find that done when they get the lock.
+                let service = request.requester.service();
+                let renewing = self.signing.renewing.get_or_create(service, Default::default);
                 let _guard = renewing.lock().await;
                 state = self.consensus.view().state;
                 if let TaskCertificatePlan::Generate(request, key_type) = plan(&state, &params)? {
                     let _permit = self.acquire_team_permit(&request).await;
-                    state =
-                        self.commit(self.generate_shared_key(&state, &request, key_type)?).await?;
+                    let action = self.generate_shared_key(&state, &request, key_type)?;
+                    state = self.commit(action).await?;
                 }
             }
             TaskCertificatePlan::Keep(_) | TaskCertificatePlan::Share(..) => {}
         }
+
         // Plan again, so that the response is valid as of the revision that it carries.
         self.respond(&state, plan(&state, &params)?, leaf.as_deref())
     }
@@ -127,10 +129,9 @@ impl Manager {
         &self,
         request: &CertificateRequest,
     ) -> Option<OwnedSemaphorePermit> {
-        let team = self
-            .signing
-            .teams
-            .get_or_create(request.owner.clone(), || Semaphore::new(TEAM_SIGNATURES_MAX));
+        let teams = &self.signing.teams;
+        let team =
+            teams.get_or_create(request.owner.clone(), || Semaphore::new(TEAM_SIGNATURES_MAX));
         team.acquire_owned().await.ok()
     }
 
