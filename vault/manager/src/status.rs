@@ -153,6 +153,9 @@ impl From<AccessError> for Status {
     fn from(error: AccessError) -> Self {
         match error {
             AccessError::Call(error) => error.into(),
+            AccessError::PartlyRestored(ref cause) => {
+                Self::new(call_error_status(cause).code(), error.to_string())
+            }
             AccessError::TooLarge(error) => Self::out_of_range(error.to_string()),
             AccessError::Value(_) | AccessError::Key(_) | AccessError::Issue(_) => {
                 Self::internal(chain(&error))
@@ -164,5 +167,18 @@ impl From<AccessError> for Status {
 impl From<ValueError> for Status {
     fn from(error: ValueError) -> Self {
         Self::internal(format!("cannot decrypt a cluster value: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_restore_keeps_the_code_of_its_cause() {
+        let cause = CallError::DiskFull { free: 1, reserve: 2 };
+        let status = Status::from(AccessError::PartlyRestored(cause));
+        assert_eq!(status.code(), Code::ResourceExhausted);
+        assert!(status.message().starts_with("the existing secrets were restored, but"));
     }
 }

@@ -39,6 +39,8 @@ pub enum AccessError {
     Key(#[from] KeyError),
     #[error(transparent)]
     Issue(#[from] IssueError),
+    #[error("the existing secrets were restored, but creating the others failed: {0}")]
+    PartlyRestored(CallError),
 }
 
 /// A decrypted version of a secret, as returned to a caller.

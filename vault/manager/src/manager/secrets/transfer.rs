@@ -107,11 +107,7 @@ impl Manager {
             restored.extend(missing.iter().map(|draft| (draft.name.clone(), 1)));
             match self.create_secrets(context, Class::Secret, missing).await {
                 Ok(_) => {}
-                Err(error) if is_partial => {
-                    return Err(invalid(format!(
-                        "the existing secrets were restored, but creating the others failed: {error}"
-                    )));
-                }
+                Err(error) if is_partial => return Err(AccessError::PartlyRestored(error)),
                 Err(error) => return Err(error.into()),
             }
         }
