@@ -141,6 +141,7 @@ pub fn import(
     if root.key == current.key {
         return Err(ImportError::SameKey);
     }
+    // The root is self-signed, so this compares the two subjects.
     if root.names_issuer(&current) {
         return Err(ImportError::NameInUse);
     }

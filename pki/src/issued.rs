@@ -4,9 +4,9 @@
 use ring::digest::{self, SHA256};
 
 use crate::certificate::{Certificate, CertificateError};
+use crate::fields::{put_short, take, take_short};
 use crate::identity::Claim;
 use crate::leaf::Role;
-use crate::number::saturate;
 use crate::pem::pem_to_der;
 use crate::profile::{SERIAL_BYTES, is_id};
 
@@ -153,13 +153,13 @@ impl Record {
         bytes.extend_from_slice(&self.number.to_le_bytes());
         bytes.extend_from_slice(&self.at_secs.to_le_bytes());
         bytes.push(kind);
-        push_short(&mut bytes, id.as_bytes());
+        put_short(&mut bytes, id.as_bytes());
 
         bytes.extend_from_slice(&summary.certificate.0);
         bytes.extend_from_slice(&summary.key.0);
         bytes.extend_from_slice(&summary.not_before_secs.to_le_bytes());
         bytes.extend_from_slice(&summary.not_after_secs.to_le_bytes());
-        push_short(&mut bytes, &summary.serial);
+        put_short(&mut bytes, &summary.serial);
         bytes
     }
 
@@ -208,21 +208,6 @@ fn take_subject(bytes: &mut &[u8]) -> Option<Subject> {
         3 if is_id(id) => Some(Subject::Node { id: id.to_owned(), role: Role::Manager }),
         _ => None,
     }
-}
-
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    bytes.split_off(..N)?.try_into().ok()
-}
-
-/// Appends a short field with a one-byte length prefix.
-fn push_short(bytes: &mut Vec<u8>, part: &[u8]) {
-    bytes.push(saturate(part.len()));
-    bytes.extend_from_slice(part);
-}
-
-fn take_short<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let [length] = take(bytes)?;
-    bytes.split_off(..usize::from(length))
 }
 
 /// Checks that the records are consecutive, correctly chained, and end at the cluster's `count` and

@@ -25,6 +25,7 @@ pub mod cross;
 pub mod csr;
 pub mod ed25519;
 pub mod external;
+pub mod fields;
 pub mod identity;
 pub mod import;
 pub mod issued;

@@ -179,6 +179,7 @@ pub(super) struct Ca {
 }
 
 impl Ca {
+    /// Parses a CA certificate and its restrictions. Its signature is not checked.
     fn parse(der: &[u8]) -> Result<Self, CaError> {
         let parsed = parse(der, CERTIFICATE_BYTES_MAX)?;
         // This fails if an extension is repeated.

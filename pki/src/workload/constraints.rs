@@ -71,7 +71,8 @@ impl Constraints {
 }
 
 impl Subtree {
-    /// Returns `None` for a type of name that Coffer never issues.
+    /// Parses the base of a name constraint. Returns `None` for a type of name that Coffer never
+    /// issues.
     fn parse(base: &GeneralName<'_>) -> Option<Result<Self, CaError>> {
         Some(match base {
             GeneralName::DNSName(domain) if is_domain_constraint(domain) => {

@@ -119,11 +119,9 @@ impl Serial {
     /// Creates a serial number for a workload's certificate. It is marked, so that any node can
     /// recognize the certificate without a record of it. 126 bits remain random.
     pub fn for_workload(mut random: [u8; 20]) -> Self {
-        random
-            .iter_mut()
-            .skip(Self::MARK_AT.start)
-            .zip(Self::MARK)
-            .for_each(|(byte, mark)| *byte = mark);
+        for (byte, mark) in random.iter_mut().skip(Self::MARK_AT.start).zip(Self::MARK) {
+            *byte = mark;
+        }
         Self::from_random(random)
     }
 

@@ -110,6 +110,7 @@ impl Csr {
         self.names.clone()
     }
 
+    /// Parses a request, and checks that it was signed with the key that it contains.
     fn parse_der(der: &[u8]) -> Result<Self, CsrError> {
         let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
             return Err(CsrError::Malformed);

@@ -13,6 +13,7 @@ use coffer_core::state::command::{Actor, ObjectKind};
 use coffer_core::state::event::{Event, EventAction};
 use coffer_core::time::Timestamp;
 use coffer_pki::client::ClientName;
+use coffer_pki::fields::{put_short, take, take_short};
 use coffer_pki::issued::Record as Issued;
 
 const VERSION: u8 = 1;
@@ -211,6 +212,7 @@ impl Record {
         // Limit both the number of objects in a record and the size of their names.
         let longest_name = self.removed.iter().map(|object| object.name.len()).fold(1, usize::max);
         let chunk_size = (NAMES_BYTES_MAX / longest_name).clamp(1, OBJECTS_MAX);
+        // A failed call has changed nothing, so its list may be truncated.
         if self.outcome != 0 || self.touched.len() <= chunk_size {
             return vec![self];
         }
@@ -310,7 +312,8 @@ impl Record {
         bytes.split_first()?.1.first_chunk()
     }
 
-    /// Decodes a record. Returns `None` if it has a different format version.
+    /// Decodes the fields that `encode` writes, in the same order. Returns `None` if the record is
+    /// malformed or has a different format version.
     pub fn decode(number: u64, mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
         if take(rest)? != [VERSION] {
@@ -344,6 +347,8 @@ impl Record {
         for text in [identity, login, binding, detail] {
             take_text(rest)?.clone_into(text);
         }
+
+        // The load balancer's address, if there is one, follows the caller's after a comma.
         let mut addresses = take_text(rest)?.split(',').map(|address| address.parse().ok());
         record.actor.address = addresses.next().flatten();
         record.actor.balancer = addresses.next().flatten();
@@ -377,19 +382,10 @@ fn put_count(bytes: &mut Vec<u8>, count: usize) {
     bytes.extend_from_slice(&saturate::<u16>(count).to_le_bytes());
 }
 
-fn put_short(bytes: &mut Vec<u8>, part: &[u8]) {
-    bytes.push(saturate::<u8>(part.len()));
-    bytes.extend_from_slice(part);
-}
-
 fn put_text(bytes: &mut Vec<u8>, text: &str) {
     let length = text.floor_char_boundary(u16::MAX.into());
     put_count(bytes, length);
     bytes.extend_from_slice(&text.as_bytes()[..length]);
-}
-
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    bytes.split_off(..N)?.try_into().ok()
 }
 
 fn take_flag(bytes: &mut &[u8]) -> Option<bool> {
@@ -398,11 +394,6 @@ fn take_flag(bytes: &mut &[u8]) -> Option<bool> {
 
 fn take_count(bytes: &mut &[u8]) -> Option<usize> {
     Some(u16::from_le_bytes(take(bytes)?).into())
-}
-
-fn take_short<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let [length] = take(bytes)?;
-    bytes.split_off(..usize::from(length))
 }
 
 fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
