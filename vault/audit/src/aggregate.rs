@@ -92,6 +92,7 @@ impl Aggregator {
         let is_separate = caller.counted.contains_key(&own_kind)
             || caller.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
+        // The catch-all record names no call, and its outcome is unknown.
         let catch_all = (0, i32::from(Code::Unknown).cast_unsigned());
         caller.count(if is_separate { own_kind } else { catch_all }, record);
         None

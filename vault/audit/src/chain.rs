@@ -183,7 +183,7 @@ impl Chain {
         let probe = Probe::of(&matcher);
         let index = self.index.lock();
         let first_at = index.summaries.front().map_or_default(|summary| summary.earliest);
-        let mut page = Page::begin(span, (index.dropped + 1, first_at), index.links.head.number);
+        let mut page = Page::begin(span, index.dropped + 1, first_at, index.links.head.number);
         drop(index);
 
         let mut remaining_bytes = PAGE_BYTES;
@@ -255,6 +255,7 @@ impl Chain {
             }
 
             let oldest = oldest.first().and_then(|(number, bytes)| Record::decode(*number, bytes));
+            // Without a readable record, the log counts as starting at the latest possible time.
             let first_at = oldest.map_or(Timestamp::from_nanos(u64::MAX), |record| record.at);
             let earlier_head = entries.first().map(|(number, bytes)| head_of(*number, bytes));
             // A broken link no longer counts once the record before it has been dropped.
@@ -307,6 +308,7 @@ impl Writer {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for record in records {
+            // Split a large batch. Submissions are written in order, so only the last is awaited.
             if bytes >= SUBMISSION_BYTES {
                 self.log.submit(Submission { records: std::mem::take(&mut entries), done: None });
                 bytes = 0;

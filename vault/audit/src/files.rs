@@ -127,9 +127,8 @@ impl FilesCell {
     /// Switches each log to the newest disk key, either now or as soon as it is open.
     pub(super) fn switch_disk_key(&self) {
         self.is_renewal_due.store(true, Ordering::SeqCst);
-        self.get()
-            .into_iter()
-            .flat_map(Files::all_chains)
-            .for_each(|chain| chain.renewal.request());
+        for chain in self.get().into_iter().flat_map(Files::all_chains) {
+            chain.renewal.request();
+        }
     }
 }

@@ -51,11 +51,11 @@ pub struct Page<T> {
 impl<T> Page<T> {
     /// Returns a page for an empty log.
     pub fn empty(span: Span) -> Self {
-        Self::begin(span, (1, Timestamp::default()), 0)
+        Self::begin(span, 1, Timestamp::default(), 0)
     }
 
     /// Starts an empty page for a log that holds records `first` to `last`.
-    pub(super) fn begin(span: Span, (first, first_at): (u64, Timestamp), last: u64) -> Self {
+    pub(super) fn begin(span: Span, first: u64, first_at: Timestamp, last: u64) -> Self {
         let next = if span.is_backwards {
             span.from.min(last)
         } else {
@@ -131,6 +131,7 @@ impl<'a> Matcher<'a> {
 }
 
 impl Record {
+    /// Returns the search terms by which a filter can find this record.
     pub(super) fn terms(&self) -> impl Iterator<Item = Term<'_>> + Clone {
         let actor = &self.actor;
         // The records of ACME clients name the owner of their quota, as in `user alice`.
@@ -149,6 +150,7 @@ impl Record {
         ];
         let removed =
             self.removed.iter().flat_map(|object| [object.id.as_str(), object.name.as_str()]);
+        // `Term::Removed` explains why each text yields two terms.
         let removed = removed.flat_map(|text| [false, true].map(|flag| Term::Removed(text, flag)));
         let objects = self.touched.iter().copied().map(Term::Object);
         objects.chain(call_terms.into_iter().flatten()).chain(removed)

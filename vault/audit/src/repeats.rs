@@ -64,10 +64,8 @@ pub struct ReadKey {
 
 impl ReadKey {
     pub fn new(actor: &Actor, identity: Option<ObjectId>, versions: Vec<(ObjectId, u32)>) -> Self {
-        let client = actor
-            .client
-            .as_ref()
-            .map(|client| (client.name().to_owned(), client.serial().to_vec()));
+        let certificate = actor.client.as_ref();
+        let client = certificate.map(|client| (client.name().to_owned(), client.serial().to_vec()));
         let login_user = actor.login_user.clone();
         Self { versions, call: actor.call, identity, uid: actor.uid, login_user, client }
     }
@@ -87,12 +85,19 @@ pub(super) struct RepeatCounter {
     versions_by_caller: BTreeMap<Option<LimitKey>, usize>,
     early: TokenBucket,
     swept_at_secs: u64,
-    /// For each caller, the hashes of its recorded sources, and of their reads.
-    sources: BTreeMap<Option<LimitKey>, BTreeSet<u64>>,
-    source_count: usize,
-    sources_since_secs: u64,
+    sources: Sources,
     /// It is keyed, so that a caller cannot choose a session that collides with another.
     hasher: RandomState,
+}
+
+/// The further sources that have been recorded in the current long window.
+#[derive(Default)]
+struct Sources {
+    /// For each caller, the hashes of its recorded sources, and of their reads.
+    by_caller: BTreeMap<Option<LimitKey>, BTreeSet<u64>>,
+    /// The number of hashes of all callers.
+    count: usize,
+    since_secs: u64,
 }
 
 struct Window {
@@ -119,9 +124,7 @@ impl Default for RepeatCounter {
             versions_by_caller: BTreeMap::new(),
             early,
             swept_at_secs: 0,
-            sources: BTreeMap::new(),
-            source_count: 0,
-            sources_since_secs: 0,
+            sources: Sources::default(),
             hasher: RandomState::new(),
         }
     }
@@ -148,14 +151,15 @@ impl RepeatCounter {
 
         match self.windows.get_mut(&key) {
             Some(window) if window.is_open(now_secs) => {
-                let recorded = self.sources.entry(window.caller).or_default();
+                let recorded = self.sources.by_caller.entry(window.caller).or_default();
                 if recorded.len() < SOURCE_READS_MAX {
                     let read = self.hasher.hash_one((source, &key));
-                    self.source_count += usize::from(recorded.insert(read));
+                    self.sources.count += usize::from(recorded.insert(read));
                 }
-                self.source_count += usize::from(recorded.insert(source));
+                self.sources.count += usize::from(recorded.insert(source));
                 return None;
             }
+            // The window has closed but has not been removed yet, so reuse it.
             Some(window) => {
                 window.source = source;
                 window.opened_at_secs = now_secs;
@@ -179,7 +183,8 @@ impl RepeatCounter {
         None
     }
 
-    /// Classifies a read, and counts it if it is a repeat.
+    /// Classifies a read, and counts it if it is a repeat. `attribute` is called only for the first
+    /// repeat, which creates the counted record.
     pub(super) fn count(
         &mut self,
         key: &ReadKey,
@@ -188,10 +193,8 @@ impl RepeatCounter {
         attribute: impl FnOnce() -> Option<Attribution>,
     ) -> ReadKind {
         // The limits on sources apply to each long window.
-        if now.secs().abs_diff(self.sources_since_secs) >= LONG_WINDOW_SECS {
-            self.sources.clear();
-            self.source_count = 0;
-            self.sources_since_secs = now.secs();
+        if now.secs().abs_diff(self.sources.since_secs) >= LONG_WINDOW_SECS {
+            self.sources = Sources { since_secs: now.secs(), ..Sources::default() };
         }
 
         let source = self.source_of(actor);
@@ -200,12 +203,14 @@ impl RepeatCounter {
             return ReadKind::First;
         };
 
-        let recorded = self.sources.entry(window.caller).or_default();
+        let recorded = self.sources.by_caller.entry(window.caller).or_default();
+        // A read from a further source gets its own record, for as long as the limits allow.
         let is_recorded =
             source == window.source || recorded.contains(&self.hasher.hash_one((source, key)));
         // A known source stops being recorded first, which leaves room for unknown ones.
         let max = if recorded.contains(&source) { SOURCE_READS_MAX } else { SOURCES_MAX };
-        if !is_recorded && recorded.len() < max && self.source_count < ALL_SOURCES_MAX {
+        let has_capacity = recorded.len() < max && self.sources.count < ALL_SOURCES_MAX;
+        if !is_recorded && has_capacity {
             return ReadKind::NewSource;
         }
 
@@ -216,16 +221,7 @@ impl RepeatCounter {
         });
         counted.at = now;
         counted.times = counted.times.saturating_add(1);
-
-        // The record keeps only the details that are true of every read that it counts.
-        counted.actor.address.take_if(|first| Some(*first) != actor.address);
-        counted.actor.balancer.take_if(|first| Some(*first) != actor.balancer);
-        if counted.actor.key.take_if(|first| Some(*first) != actor.key).is_some() {
-            "several logins".clone_into(&mut counted.attribution.login);
-        }
-        if counted.actor.pid != actor.pid {
-            counted.actor.pid = 0;
-        }
+        keep_shared_details(counted, actor);
         if !is_recorded {
             TOO_MANY_SOURCES.clone_into(&mut counted.attribution.detail);
         }
@@ -267,6 +263,19 @@ impl RepeatCounter {
 
     pub(super) fn is_empty(&self) -> bool {
         self.windows.is_empty()
+    }
+}
+
+/// Clears the details that differ for `actor`, so that a record keeps only those that are true of
+/// every read that it counts.
+fn keep_shared_details(counted: &mut Record, actor: &Actor) {
+    counted.actor.address.take_if(|first| Some(*first) != actor.address);
+    counted.actor.balancer.take_if(|first| Some(*first) != actor.balancer);
+    if counted.actor.key.take_if(|first| Some(*first) != actor.key).is_some() {
+        "several logins".clone_into(&mut counted.attribution.login);
+    }
+    if counted.actor.pid != actor.pid {
+        counted.actor.pid = 0;
     }
 }
 

@@ -142,12 +142,11 @@ impl OpenBuffer {
         // A new line is subject to its service's rate limit, which merges the service's tasks.
         if !self.counted.contains_key(&details) {
             let id = details.service.map_or_else(|| details.task.object(), ServiceId::object);
-            let service = self
-                .services
-                .entry(id)
-                .or_insert_with(|| ServiceRateLimiter::new(timestamp.secs()));
-            let task = details.service.map_or(details.task, |_| ObjectId::MIN.into());
-            if !service.admit_or_hold(timestamp, OpenDetails { task, ..details.clone() }, opens) {
+            let entry = self.services.entry(id);
+            let limiter = entry.or_insert_with(|| ServiceRateLimiter::new(timestamp.secs()));
+            // In a merged line, the lowest ID stands for any of the tasks.
+            let task = if details.service.is_some() { ObjectId::MIN.into() } else { details.task };
+            if !limiter.admit_or_hold(timestamp, OpenDetails { task, ..details.clone() }, opens) {
                 return;
             }
             *lines += 1;

@@ -133,6 +133,7 @@ impl Source {
     fn read(&self, before: Option<[u64; 3]>) -> io::Result<Option<Batch>> {
         let mut batch = read(&self.chains, before)?;
 
+        // Names come from the cluster state, which may lag behind the records after a start.
         let state = self.waiting.latest_state.get().map(|latest| latest());
         let state = state.filter(|state| state.cluster().is_some());
         let newest = batch.records.iter().map(|(_, record)| record.index).max().unwrap_or(0);
@@ -275,6 +276,7 @@ impl Progress {
         let checkpoint = state.checkpoint.clone();
         drop(state);
 
+        // Do not keep the source alive during the write, which may block on a slow sink.
         let batch = audit.upgrade().map_or(Ok(None), |source| source.read(before))?;
         let Some(Batch { mut lines, cursor, gaps, .. }) = batch else { return Ok(false) };
         lines.extend(checkpoint.iter().map(|line| json!({ "Checkpoint": line })));

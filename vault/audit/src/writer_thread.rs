@@ -61,7 +61,8 @@ impl WriterThread {
         settings: Settings,
         guard: WriterGuard,
     ) -> Result<Self, LogError> {
-        // Only changes are paced, so only they are counted.
+        // Only changes are paced. Go by the file that a record is in, because `Record::log` would
+        // mistake a decoded logout for a change.
         let mut pacer = Pacer::new(&settings);
         let mut count = |log, record: &Record| {
             if log == Log::Changes {

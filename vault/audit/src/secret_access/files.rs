@@ -79,7 +79,8 @@ impl Files {
     ) -> Vec<OpenLogEntry> {
         let mut lines = String::new();
         let mut numbered = Vec::new();
-        let before = (self.number, self.chain.clone());
+        let previous_number = self.number;
+        let previous_chain = self.chain.clone();
         for (timestamp, details, times) in records {
             self.number += 1;
             let record = OpenLogEntry { number: self.number, at: timestamp, details, times };
@@ -94,7 +95,8 @@ impl Files {
             // Remove any partial write, because the next records reuse these numbers.
             self.file.set_len(self.bytes).ok();
             // Roll the chain back to match the file.
-            (self.number, self.chain) = before;
+            self.number = previous_number;
+            self.chain = previous_chain;
             self.lost += saturate::<u64>(numbered.len());
             tracing::error!(%error, lost = self.lost, "cannot write the log of secret opens; records are being lost");
             return Vec::new();
@@ -153,6 +155,7 @@ fn encode_line(record: &OpenLogEntry, previous: &str) -> (String, String) {
         "Times": times,
     });
 
+    // These fields are left out when they are empty.
     for (name, text) in [("Reader", reader), ("Gap", gap)] {
         if !text.is_empty() {
             line[name] = text.as_str().into();

@@ -51,12 +51,12 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     // cannot hide one.
     let log_files: Vec<LogFile> =
         (0..FILES_KEPT).filter_map(|age| LogFile::open(&path(directory, age))).collect();
-    let oldest = log_files.last().map_or((1, Timestamp::from_nanos(0)), |log_file| {
-        (log_file.first.number, log_file.first.at)
-    });
-    let mut page =
-        Page::begin(span, oldest, log_files.first().map_or(0, |log_file| log_file.last.number));
+    let Some((newest, oldest)) = log_files.first().zip(log_files.last()) else {
+        return Ok(Page::empty(span));
+    };
+    let mut page = Page::begin(span, oldest.first.number, oldest.first.at, newest.last.number);
 
+    // A page reads only the file that has its first record.
     let log_file = if span.is_backwards {
         log_files.iter().find(|log_file| log_file.first.number <= page.next)
     } else {
