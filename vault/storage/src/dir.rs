@@ -88,14 +88,18 @@ impl io::Read for FileReader<'_> {
     }
 }
 
+/// Creates a file, after removing any that an interrupted write has left under that name.
+pub(crate) fn create_afresh(dir: &dyn Dir, name: &str) -> io::Result<Arc<dyn StoredFile>> {
+    match dir.remove(name) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Err(_) | Ok(()) => dir.create(name),
+    }
+}
+
 /// Replaces a file atomically, so that it has either its old contents or all of the new ones.
 pub fn replace(dir: &dyn Dir, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temp_name = format!("{name}.new");
-    match dir.remove(&temp_name) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Err(_) | Ok(()) => {}
-    }
-    let file = dir.create(&temp_name)?;
+    let file = create_afresh(dir, &temp_name)?;
     file.write_at(0, bytes)?;
     file.flush()?;
     dir.rename(&temp_name, name)?;

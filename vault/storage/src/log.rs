@@ -105,7 +105,8 @@ pub fn open_with(
     let mark = location.mark.renew(&key, tail.last_number, entropy());
     let mark = mark.map_err(|source| error::io_error("updating", &location.mark.name, source))?;
     let dir = location.dir;
-    let setup = writer::WriterSetup { dir, key, options, entropy, fault, tail, mark, pulse };
+    let state = tail.next_opening(&recovered);
+    let setup = writer::WriterSetup { dir, key, options, entropy, fault, tail, state, mark, pulse };
     Ok((recovered, LogWriter::start(setup)?))
 }
 

@@ -188,10 +188,8 @@ fn checked_body<'a>(
 
 /// Returns the `N` bytes at `offset`. The caller must have checked the length.
 pub fn array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
-    bytes
-        .get(offset..offset + N)
-        .and_then(|part| part.try_into().ok())
-        .expect("the length was checked")
+    let rest = bytes.get(offset..).unwrap_or_default();
+    *rest.first_chunk().expect("the length was checked")
 }
 
 #[cfg(test)]

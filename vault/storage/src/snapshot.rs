@@ -17,7 +17,7 @@ use coffer_core::number::saturate;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-use super::dir::{Dir, StoredFile};
+use super::dir::{Dir, StoredFile, create_afresh};
 use super::keyring::Keyring;
 use super::rate_limiter::RateLimiter;
 use super::seal::array;
@@ -111,14 +111,9 @@ impl SnapshotWriter {
         cluster: ClusterId,
         salt: [u8; 32],
     ) -> io::Result<Self> {
-        // Remove what an interrupted snapshot may have left behind.
-        let temp_name = format!("{name}.new");
-        match dir.remove(&temp_name) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Err(_) | Ok(()) => {}
-        }
+        let file = create_afresh(dir.as_ref(), &format!("{name}.new"))?;
 
-        let file = dir.create(&temp_name)?;
+        // The two bytes after the version are reserved.
         let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(MAGIC);
         head[8..10].copy_from_slice(&VERSION.to_le_bytes());

@@ -204,7 +204,8 @@ impl Monitor {
         }
 
         let state = DiskState::Hangs { since };
-        if self.state_sender.send_replace(state) != state {
+        let is_new_hang = self.state_sender.send_replace(state) != state;
+        if is_new_hang {
             self.observed_hang = self.timeouts.hangs_after;
             tracing::warn!(
                 files = name,

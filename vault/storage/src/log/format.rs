@@ -194,6 +194,7 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
     if head.iter().all(|byte| *byte == 0) {
         return Err(FormatError::Absent);
     }
+    // The reserved bytes after the tag are not authenticated, so they must be zero.
     if u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC || head[TAG_AT + TAG..] != [0; 16] {
         return Err(FormatError::Damaged);
     }

@@ -45,12 +45,9 @@ pub struct Recovered {
 #[derive(Default)]
 pub(super) struct Tail {
     pub last_number: u64,
-    pub last_counter: u64,
-    pub last_tag: [u8; 16],
-    pub vote: Option<Vote>,
-    pub purged: Option<Position>,
-    pub committed: Option<Position>,
-    pub last: Option<u64>,
+    last_counter: u64,
+    last_tag: [u8; 16],
+    last: Option<u64>,
     /// The number and highest entry index of each segment, oldest first.
     pub segments: Vec<(u64, u64)>,
     /// Files that are no longer needed and can be reused as segments.
@@ -62,6 +59,19 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    /// Returns the opening record of the segment that continues the log.
+    pub(super) fn next_opening(&self, recovered: &Recovered) -> OpeningRecord {
+        OpeningRecord {
+            previous: self.last_number,
+            previous_counter: self.last_counter,
+            previous_tag: self.last_tag,
+            vote: recovered.vote,
+            purged: recovered.purged,
+            committed: recovered.committed,
+            last: self.last,
+        }
+    }
+
     /// Makes the next segment replace the newest one if that is unused. Otherwise, a daemon in a
     /// crash loop would add a segment on every restart and cause useful data to be purged.
     fn replace_unused(&mut self) {
@@ -411,7 +421,8 @@ impl<'a> Replay<'a> {
         Some(())
     }
 
-    /// Replays a record. Returns `None` if it is out of sequence.
+    /// Replays a record of the batch at `offset`, and raises `highest` to the index of an entry.
+    /// Returns `None` if the record is out of sequence.
     fn replay_record(&mut self, record: Record, offset: usize, highest: &mut u64) -> Option<()> {
         match record {
             Record::Entry(position, payload) => {
@@ -425,25 +436,30 @@ impl<'a> Replay<'a> {
             }
             Record::Vote(vote) => self.recovered.vote = Some(vote),
             Record::Truncate(after) => {
+                // `None` removes all entries, and is less than any index.
                 self.tail.index.truncate(after);
                 self.drop_cached(|index| after.is_none_or(|after| index > after));
                 self.last_removed = self.last_removed.min(after);
                 self.last = self.last.min(after);
                 // If the first entry was truncated too, no entry is left.
-                self.last_entry =
-                    self.last_entry.min(after).filter(|_| self.recovered.first <= after);
-                self.recovered.first = self.recovered.first.filter(|_| self.last_entry.is_some());
+                let keeps_first = self.recovered.first <= after;
+                self.last_entry = if keeps_first { self.last_entry.min(after) } else { None };
             }
             Record::Purge(position) => {
                 self.recovered.purged = Some(position);
                 self.drop_cached(|index| index <= position.index);
                 self.last = self.last.max(Some(position.index));
                 self.last_entry = self.last_entry.filter(|last| *last > position.index);
-                let first = self.recovered.first.filter(|_| self.last_entry.is_some());
-                self.recovered.first = first.map(|first| first.max(position.index + 1));
+                let after_purged = position.index.saturating_add(1);
+                self.recovered.first = self.recovered.first.map(|first| first.max(after_purged));
             }
             Record::Committed(position) => self.recovered.committed = Some(position),
             Record::Open(_) | Record::Seal => {}
+        }
+
+        // A truncation or a purge may have removed every entry.
+        if self.last_entry.is_none() {
+            self.recovered.first = None;
         }
         Some(())
     }
@@ -494,14 +510,12 @@ impl<'a> Replay<'a> {
         let gap = first.filter(|first| *first > purged.map_or(0, |index| index.saturating_add(1)));
         let unpurged = self.last_removed.filter(|unpurged| purged < Some(*unpurged));
         if let Some(first) = gap.or(unpurged) {
-            return Err(released.map_or(LogError::EntriesMissing { first }, |number| {
-                LogError::SegmentMissing { number: number + 1 }
-            }));
+            return Err(match released {
+                Some(number) => LogError::SegmentMissing { number: number + 1 },
+                None => LogError::EntriesMissing { first },
+            });
         }
 
-        self.tail.vote = self.recovered.vote;
-        self.tail.purged = self.recovered.purged;
-        self.tail.committed = self.recovered.committed;
         self.tail.last = self.last;
         Ok((self.recovered, self.tail))
     }

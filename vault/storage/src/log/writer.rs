@@ -92,6 +92,8 @@ pub(super) struct WriterSetup {
     pub entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     pub fault: Box<dyn FnOnce(Fault) + Send>,
     pub tail: Tail,
+    /// The opening record for the next segment.
+    pub state: OpeningRecord,
     pub mark: Mark,
     pub pulse: DiskActivity,
 }
@@ -99,19 +101,8 @@ pub(super) struct WriterSetup {
 impl LogWriter {
     /// Continues a recovered log in a new segment, and starts the writer thread.
     pub(super) fn start(setup: WriterSetup) -> Result<Self, LogError> {
-        let WriterSetup { dir, key, options, entropy, fault, tail, mark, pulse } = setup;
+        let WriterSetup { dir, key, options, entropy, fault, tail, state, mark, pulse } = setup;
         let reader = LogReader::new(Arc::clone(&dir), key.clone(), tail.index.clone());
-
-        let state = OpeningRecord {
-            previous: tail.last_number,
-            previous_counter: tail.last_counter,
-            previous_tag: tail.last_tag,
-            vote: tail.vote,
-            purged: tail.purged,
-            committed: tail.committed,
-            last: tail.last,
-        };
-
         let count = Arc::new(AtomicUsize::new(0));
         let renewal = KeySwitchHandle::default();
         let mut writer = Writer {
@@ -132,11 +123,13 @@ impl LogWriter {
             buffer: Vec::new(),
         };
 
-        // Always start a new segment: a torn batch from the last run may have used the next nonce.
-        let started = writer.remove_spare_files().and_then(|()| writer.start_next_segment());
-        let started = started.and_then(|()| writer.free_unused_space());
-        started.map_err(|Fault { call, file, source }| LogError::Io { call, file, source })?;
+        writer.resume().map_err(|Fault { call, file, source }| LogError::Io {
+            call,
+            file,
+            source,
+        })?;
 
+        // A simulation runs the writer as a task instead of a thread.
         if let Some(simulation) = simulation::simulation() {
             let queue = Some(Queue::Simulated(simulated::start(writer, fault, simulation)));
             return Ok(Self { queue, reader, pulse, segments: count, renewal, thread: None });
@@ -253,6 +246,14 @@ struct Writer {
 }
 
 impl Writer {
+    /// Prepares a recovered log for writing. This always starts a new segment, because a torn batch
+    /// from the last run may have used the next nonce.
+    fn resume(&mut self) -> Result<(), Fault> {
+        self.remove_spare_files()?;
+        self.start_next_segment()?;
+        self.free_unused_space()
+    }
+
     /// Writes submissions until a fault, and then fails all further ones until the log is dropped.
     fn run_until_dropped(
         mut self,
@@ -397,8 +398,10 @@ impl Writer {
             current.offset + length + saturate::<u64>(BATCH_ALIGN) > self.options.segment_bytes;
         let is_renewed = self.renewal.0.swap(false, Ordering::Acquire);
         if is_full || is_renewed {
+            // Set the batch aside, because the opening record is built in the same buffer.
             let batch = std::mem::take(&mut self.buffer);
             if is_renewed {
+                // The spare files and the mark must not stay under the old disk key.
                 self.remove_spare_files()?;
                 let newest = self.segments.back().map_or(0, |(number, _)| *number);
                 let resealed = self.mark.reseal(&self.key, newest, (self.entropy)());
@@ -407,6 +410,7 @@ impl Writer {
             self.start_next_segment()?;
             self.buffer = batch;
         } else if current.offset > self.options.segment_bytes / 2 {
+            // Prepare the next file early, so that no write has to wait for it.
             self.start_spare();
         }
         Ok(())
