@@ -4,53 +4,46 @@
 use std::io;
 use std::sync::Arc;
 
-use coffer_ciphers::{post_quantum_provider, provider, versions};
+use coffer_ciphers::{post_quantum_provider, provider};
 use rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::CryptoProvider;
-use rustls::server::{Acceptor, ClientHello, NoServerSessionStorage, ResolvesServerCert};
-use rustls::{NamedGroup, ProtocolVersion, ServerConfig};
+use rustls::server::{Acceptor, ClientHello, ResolvesServerCert};
+use rustls::version::{TLS12, TLS13};
+use rustls::{NamedGroup, ProtocolVersion, ServerConfig, SupportedProtocolVersion};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::ALPN;
 use super::verifier::AnyClientVerifier;
+use super::{ALPN, finish_server};
 
 /// The server side of these ports' handshakes.
 pub struct ApiTls {
     post_quantum: Arc<ServerConfig>,
-    /// The other configurations, by whether they allow P-384 and then TLS 1.2.
-    classical: [[Arc<ServerConfig>; 2]; 2],
+    without_p384: ClassicalConfigs,
+    with_p384: ClassicalConfigs,
+}
+
+/// The configurations for one set of classical key exchanges.
+struct ClassicalConfigs {
+    tls13_only: Arc<ServerConfig>,
+    with_tls12: Arc<ServerConfig>,
 }
 
 impl ApiTls {
+    /// Builds a configuration for each kind of client that `accept` distinguishes.
     pub fn new(certificates: &Arc<dyn ResolvesServerCert>) -> Self {
-        let config = |provider, allows_tls12| {
-            let mut config = ServerConfig::builder_with_provider(provider)
-                .with_protocol_versions(versions(allows_tls12))
-                .expect("the provider supports these versions")
-                .with_client_cert_verifier(Arc::new(AnyClientVerifier))
-                .with_cert_resolver(Arc::clone(certificates));
-            // A resumed session would skip the proof of key possession.
-            config.send_tls13_tickets = 0;
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.require_ems = true;
-            config.ignore_client_order = true;
-            // The first match wins, so only gRPC clients, which offer nothing else, get HTTP/2.
-            config.alpn_protocols = vec![b"http/1.1".to_vec(), ALPN.to_vec()];
-            Arc::new(config)
-        };
-
         let mut without_p384 = CryptoProvider::clone(&provider());
         // AES-128 matches the strength of X25519 and P-256, and its suite derives keys with SHA-256,
         // which most processors accelerate. The other configurations prefer AES-256.
         without_p384.cipher_suites.sort_by_key(|suite| suite.suite() != TLS13_AES_128_GCM_SHA256);
         without_p384.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
 
-        let classical = [Arc::new(without_p384), provider()].map(|provider| {
-            [false, true].map(|allows_tls12| config(Arc::clone(&provider), allows_tls12))
-        });
-        Self { post_quantum: config(post_quantum_provider(), false), classical }
+        Self {
+            post_quantum: server_config(post_quantum_provider(), &[&TLS13], certificates),
+            without_p384: ClassicalConfigs::new(Arc::new(without_p384), certificates),
+            with_p384: ClassicalConfigs::new(provider(), certificates),
+        }
     }
 
     /// Performs a handshake. gRPC always needs TLS 1.3.
@@ -60,13 +53,12 @@ impl ApiTls {
     {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let hello = start.client_hello();
-        let config = if offers_post_quantum(&hello) {
-            &self.post_quantum
-        } else {
-            &self.classical[usize::from(needs_p384(&hello))][usize::from(allows_tls12)]
-        };
+        let classical = if needs_p384(&hello) { &self.with_p384 } else { &self.without_p384 };
+        let fallback = if allows_tls12 { &classical.with_tls12 } else { &classical.tls13_only };
+        let config = if offers_post_quantum(&hello) { &self.post_quantum } else { fallback };
+
         let stream = start.into_stream(Arc::clone(config)).await?;
-        let session = stream.get_ref().1;
+        let (_, session) = stream.get_ref();
         if session.protocol_version() == Some(ProtocolVersion::TLSv1_2)
             && session.alpn_protocol() == Some(ALPN)
         {
@@ -74,6 +66,30 @@ impl ApiTls {
         }
         Ok(stream)
     }
+}
+
+impl ClassicalConfigs {
+    fn new(provider: Arc<CryptoProvider>, certificates: &Arc<dyn ResolvesServerCert>) -> Self {
+        let tls13_only = server_config(Arc::clone(&provider), &[&TLS13], certificates);
+        Self { tls13_only, with_tls12: server_config(provider, &[&TLS13, &TLS12], certificates) }
+    }
+}
+
+fn server_config(
+    provider: Arc<CryptoProvider>,
+    versions: &[&'static SupportedProtocolVersion],
+    certificates: &Arc<dyn ResolvesServerCert>,
+) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(versions)
+        .expect("the provider supports these versions")
+        .with_client_cert_verifier(Arc::new(AnyClientVerifier))
+        .with_cert_resolver(Arc::clone(certificates));
+    config.require_ems = true;
+    config.ignore_client_order = true;
+
+    // The first match wins, so only gRPC clients, which offer nothing else, get HTTP/2.
+    finish_server(config, &[b"http/1.1", ALPN])
 }
 
 /// rustls follows the client's order of groups, so a server that prefers this one must have a
@@ -94,6 +110,7 @@ fn needs_p384(hello: &ClientHello<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use coffer_ciphers::versions;
     use rustls::ClientConfig;
     use rustls::crypto::ring::kx_group::{SECP384R1, X25519};
     use rustls::pki_types::ServerName;

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_pki::pem::SYSTEM_BUNDLES;
-use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::{Tls, TlsError, certificates, provider};
+use super::{Tls, TlsError, certificates, finish_client, provider};
 
 /// The ALPN protocol for external CAs and JWT issuers, which use HTTP/1.1.
 const ALPN: &[u8] = b"http/1.1";
@@ -79,7 +78,5 @@ fn client(
         None => client.with_no_client_auth(),
     };
     client.require_ems = true;
-    client.resumption = Resumption::disabled();
-    client.alpn_protocols = vec![ALPN.to_vec()];
-    Ok(Arc::new(client))
+    Ok(finish_client(client, ALPN))
 }

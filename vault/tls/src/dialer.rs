@@ -112,12 +112,12 @@ impl Dialer {
     pub fn update(&self, change: impl FnOnce(&mut PeerSet)) {
         let mut directory = self.directory.lock();
         let Directory { peers, verified, channels, connections, removed } = &mut *directory;
-        let before = peers.members().to_vec();
+        let previous_members = peers.members().to_vec();
         change(peers);
 
         // Remember where removed members were. Forget the channel to one that has left or moved.
         removed.retain(|_, (time, _)| time.elapsed() < REMOVAL_MEMORY);
-        for old in before {
+        for old in previous_members {
             let new = peers.members().iter().find(|new| new.raft_id == old.raft_id);
             if new.is_none() {
                 let addr = verified.get(&old.raft_id).unwrap_or(&old.addr);
@@ -129,8 +129,9 @@ impl Dialer {
             }
         }
 
-        // The flag is gone once its connection has closed.
+        // Revoke the connections whose keys are no longer accepted.
         connections.retain(|(node, key, is_revoked)| {
+            // The flag is dropped when its connection closes.
             let Some(is_revoked) = is_revoked.upgrade() else { return false };
             let is_accepted = peers.member_for_key(*key).is_some();
             if !is_accepted {

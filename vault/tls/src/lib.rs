@@ -20,15 +20,15 @@ use coffer_os::clock::Stamps;
 use coffer_pki::Credentials;
 use coffer_pki::public::KeyDigest;
 use parking_lot::RwLock;
-use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WantsClientCert};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
 
 use peer_link::PeerTls;
 use verifier::{KeyOnlyVerifier, PeerVerifier, PinnedKeyVerifier, VerifierSettings};
@@ -74,7 +74,6 @@ struct TlsConfigs {
     /// The server configuration for returning nodes.
     returning_server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    /// The client configuration for when this node's own certificate is no longer valid.
     roots: Arc<str>,
     chain: Arc<str>,
 }
@@ -190,42 +189,24 @@ impl Tls {
 }
 
 impl TlsConfigs {
+    /// Builds every configuration that presents these credentials.
     fn new(credentials: &Credentials, rules: &Arc<VerifierSettings>) -> Result<Self, TlsError> {
         let chain = certificates(&credentials.chain)?;
         let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(rules))?;
-        let client_verifier: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
-        let server_verifier: Arc<dyn ServerCertVerifier> = verifier;
-        let key = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(credentials.key.to_vec()));
+        let server_verifier = Arc::<PeerVerifier>::clone(&verifier);
+        let client = client_builder(post_quantum_provider(), server_verifier)?
+            .with_client_auth_cert(chain, private_key(credentials))?;
 
-        let server = |provider, verifier: Arc<dyn ClientCertVerifier>, alpn: &[u8]| {
-            let mut server = ServerConfig::builder_with_provider(provider)
-                .with_protocol_versions(&[&TLS13])?
-                .with_client_cert_verifier(verifier)
-                .with_single_cert(chain.clone(), key())?;
-            // A resumed session would skip the proof of key possession.
-            server.send_tls13_tickets = 0;
-            server.session_storage = Arc::new(NoServerSessionStorage {});
-            server.alpn_protocols = vec![alpn.to_vec()];
-            Ok::<_, TlsError>(Arc::new(server))
-        };
+        // A returning node's certificate is no longer valid, so only its key is checked.
+        let key_only = Arc::new(KeyOnlyVerifier);
+        let returning = server_config(credentials, post_quantum_provider(), key_only, ALPN_RETURN)?;
 
-        let mut client = ClientConfig::builder_with_provider(post_quantum_provider())
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(server_verifier)
-            .with_client_auth_cert(chain.clone(), key())?;
-        client.resumption = Resumption::disabled();
-        client.alpn_protocols = vec![ALPN.to_vec()];
-
+        let peers: Arc<dyn ClientCertVerifier> = verifier;
         Ok(Self {
-            server: server(provider(), Arc::clone(&client_verifier), ALPN)?,
-            post_quantum_server: server(post_quantum_provider(), client_verifier, ALPN)?,
-            returning_server: server(
-                post_quantum_provider(),
-                Arc::new(KeyOnlyVerifier),
-                ALPN_RETURN,
-            )?,
-            client: Arc::new(client),
+            server: server_config(credentials, provider(), Arc::clone(&peers), ALPN)?,
+            post_quantum_server: server_config(credentials, post_quantum_provider(), peers, ALPN)?,
+            returning_server: returning,
+            client: finish_client(client, ALPN),
             roots: credentials.roots.as_str().into(),
             chain: credentials.chain.as_str().into(),
         })
@@ -234,7 +215,9 @@ impl TlsConfigs {
 
 /// Builds a client that trusts `roots` and has no certificate. Only tests use it.
 pub fn joining_client_config(roots: &str) -> Result<Arc<ClientConfig>, TlsError> {
-    anonymous_client(post_quantum_provider(), PeerVerifier::new(roots, Arc::default())?)
+    let client =
+        client_builder(post_quantum_provider(), PeerVerifier::new(roots, Arc::default())?)?;
+    Ok(finish_client(client.with_no_client_auth(), ALPN))
 }
 
 /// Builds a client that accepts any server. Use it only to fetch the root certificate, which is
@@ -243,21 +226,52 @@ pub fn joining_client_config(roots: &str) -> Result<Arc<ClientConfig>, TlsError>
 /// It also offers classical key exchanges, so that a Docker Swarm manager at that address can be
 /// recognized and reported. A Coffer manager always chooses the post-quantum one.
 pub fn first_contact_config() -> Result<Arc<ClientConfig>, TlsError> {
-    anonymous_client(provider(), Arc::new(KeyOnlyVerifier))
+    let client = client_builder(provider(), Arc::new(KeyOnlyVerifier))?;
+    Ok(finish_client(client.with_no_client_auth(), ALPN))
 }
 
-fn anonymous_client(
+/// Starts a client configuration that uses TLS 1.3, and checks servers with `verifier`.
+fn client_builder(
     provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ServerCertVerifier>,
-) -> Result<Arc<ClientConfig>, TlsError> {
-    let mut client = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier))
+}
+
+/// Sets a client's ALPN protocol, and disables resumption, which would skip verification.
+fn finish_client(mut client: ClientConfig, alpn: &[u8]) -> Arc<ClientConfig> {
     client.resumption = Resumption::disabled();
-    client.alpn_protocols = vec![ALPN.to_vec()];
-    Ok(Arc::new(client))
+    client.alpn_protocols = vec![alpn.to_vec()];
+    Arc::new(client)
+}
+
+/// Builds a server configuration for the node port.
+fn server_config(
+    credentials: &Credentials,
+    provider: Arc<CryptoProvider>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    alpn: &[u8],
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let server = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS13])?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(certificates(&credentials.chain)?, private_key(credentials))?;
+    Ok(finish_server(server, &[alpn]))
+}
+
+/// Sets a server's ALPN protocols, and disables resumption, because a resumed session would skip
+/// the proof of key possession.
+fn finish_server(mut server: ServerConfig, alpn: &[&[u8]]) -> Arc<ServerConfig> {
+    server.send_tls13_tickets = 0;
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
+    Arc::new(server)
+}
+
+fn private_key(credentials: &Credentials) -> PrivateKeyDer<'static> {
+    PrivatePkcs8KeyDer::from(credentials.key.to_vec()).into()
 }
 
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {

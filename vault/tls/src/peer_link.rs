@@ -11,14 +11,14 @@ use std::sync::Arc;
 use coffer_ciphers::post_quantum_provider;
 use coffer_core::node::KeyPin;
 use coffer_pki::public::PublicKey;
+use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::verify_tls13_signature_with_raw_key;
 use rustls::pki_types::{
     CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
 };
+use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
@@ -27,7 +27,7 @@ use rustls::{
 };
 
 use super::verifier::algorithms;
-use super::{ALPN, provider};
+use super::{ALPN, client_builder, finish_client, finish_server, provider};
 
 /// The TLS server name that selects the peer link on the node port.
 pub const PEER_LINK: &str = "coffer-peer";
@@ -49,25 +49,16 @@ impl PeerTls {
         let certified_key = Arc::new(CertifiedKey::new(vec![public_key], key));
 
         let resolver = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&certified_key));
-        let mut server = ServerConfig::builder_with_provider(post_quantum_provider())
+        let server = ServerConfig::builder_with_provider(post_quantum_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKeyVerifier))
             .with_cert_resolver(Arc::new(resolver));
-        // A resumed session would skip the proof of key possession.
-        server.send_tls13_tickets = 0;
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.alpn_protocols = vec![ALPN.to_vec()];
 
         let resolver = AlwaysResolvesClientRawPublicKeys::new(certified_key);
-        let mut client = ClientConfig::builder_with_provider(post_quantum_provider())
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(RawKeyVerifier))
+        let client = client_builder(post_quantum_provider(), Arc::new(RawKeyVerifier))?
             .with_client_cert_resolver(Arc::new(resolver));
-        client.resumption = Resumption::disabled();
-        client.alpn_protocols = vec![ALPN.to_vec()];
 
-        Ok(Self { server: Arc::new(server), client: Arc::new(client) })
+        Ok(Self { server: finish_server(server, &[ALPN]), client: finish_client(client, ALPN) })
     }
 }
 
