@@ -78,6 +78,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             client.update_check(v1::UpdateCheckRequest { id: id.to_owned(), status }).await?;
         }
         ["check", verb @ ("register" | "deregister"), ..] => {
+            // Separate checks are refused, but the instance must not pass without its check.
             if verb == "register"
                 && request.require(&Method::PUT).is_ok()
                 && let Some(id) = definition::checked_service(&request.body)
@@ -114,6 +115,7 @@ async fn mark_unchecked(
         return Ok(());
     }
 
+    // The client does not know about this TTL check, so it never makes it pass.
     instance.checks.push(InstanceCheck {
         id: check_id,
         name: "A separate check was refused: register checks with their service".to_owned(),

@@ -21,6 +21,7 @@ use crate::{Channel, DATACENTER, response};
 pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
     request.require(&Method::GET)?;
     let unfiltered_query = request.read_call(CatalogRequest { blocking: request.blocking()? });
+
     match *path.splitn(3, '/').collect::<Vec<_>>() {
         ["catalog", "datacenters"] => Ok(response::json(&[DATACENTER])),
         ["catalog", "services"] => {
@@ -40,20 +41,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             let catalog = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
             Ok(list(catalog.index, catalog.instances.iter().map(shapes::catalog_entry)))
         }
-        ["catalog", "node", name] => {
-            let catalog = instances(&request, Some(Scope::Node(name.to_owned()))).await?;
-            let mut services = BTreeMap::new();
-            for (index, instance) in catalog.instances.iter().enumerate() {
-                // Teams on one host may use the same ID. No ID contains a tab.
-                let id = &instance.id;
-                let key =
-                    if services.contains_key(id) { format!("{id}\t{index}") } else { id.clone() };
-                services.insert(key, shapes::service(instance));
-            }
-            let node = catalog.nodes.first().map(shapes::node);
-            let body = node.map(|node| json!({"Node": node, "Services": services}));
-            Ok(response::with_index_headers(catalog.index, response::json(&body)))
-        }
+        ["catalog", "node", name] => node_services(&request, name).await,
         ["health", "service", name] => {
             let catalog = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
             Ok(list(catalog.index, catalog.instances.iter().map(shapes::health_entry)))
@@ -67,6 +55,23 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
         ["health", "state", state] => checks(&request, None, state).await,
         _ => Err(Failure::unknown_path()),
     }
+}
+
+/// Responds with a node and its instances by ID, or with `null` if there is no such node.
+async fn node_services(request: &ApiRequest, name: &str) -> Result<Response, Failure> {
+    let catalog = instances(request, Some(Scope::Node(name.to_owned()))).await?;
+
+    let mut services = BTreeMap::new();
+    for (index, instance) in catalog.instances.iter().enumerate() {
+        // Teams on one host may use the same ID. No ID contains a tab.
+        let id = &instance.id;
+        let key = if services.contains_key(id) { format!("{id}\t{index}") } else { id.clone() };
+        services.insert(key, shapes::service(instance));
+    }
+
+    let node = catalog.nodes.first().map(shapes::node);
+    let body = node.map(|node| json!({"Node": node, "Services": services}));
+    Ok(response::with_index_headers(catalog.index, response::json(&body)))
 }
 
 fn client(request: &ApiRequest) -> CatalogClient<Channel> {

@@ -56,7 +56,6 @@ pub fn respond(
 ) -> Option<Vec<u8>> {
     // Responding to a response would let one forged packet start an endless loop between servers.
     let message = Message::from_slice(message).ok().filter(|message| !message.header().qr())?;
-    let query = message.sole_question().ok();
     let edns = message.opt();
     let (code, mut records) = match parse(message).and_then(|query| resolve(&query, catalog)) {
         Ok(records) => (OptRcode::NOERROR, records),
@@ -80,9 +79,10 @@ pub fn respond(
     header.set_aa([OptRcode::NOERROR, OptRcode::NXDOMAIN].contains(&code));
     header.set_rcode(code.rcode());
 
-    let mut builder = match query {
-        Some(query) => write_sections(builder, &query, &records).ok()?,
-        None => builder.additional(),
+    // Even an error repeats the question, provided that there is exactly one.
+    let mut builder = match message.sole_question() {
+        Ok(query) => write_sections(builder, &query, &records).ok()?,
+        Err(_) => builder.additional(),
     };
 
     if let Some(edns) = edns {
@@ -114,22 +114,24 @@ fn parse(message: &Message<[u8]>) -> Result<Query<'_>, OptRcode> {
 /// Returns the records that answer a query. Anything outside the `consul` zone is refused.
 fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, OptRcode> {
     let kind = query.qtype();
-    let labels = query.qname().iter().filter(|label| !label.is_root());
-    let labels: Vec<_> = labels
+    let raw_labels = query.qname().iter().filter(|label| !label.is_root());
+    let lowercase: Vec<_> = raw_labels
         .map(|label| String::from_utf8_lossy(label.as_slice()).to_ascii_lowercase())
         .collect();
-    let labels: Vec<_> = labels.iter().map(String::as_str).collect();
+    let labels: Vec<_> = lowercase.iter().map(String::as_str).collect();
 
-    let [labels @ .., "consul"] = labels.as_slice() else { return Err(OptRcode::REFUSED) };
-    if query.qclass() != Class::IN || [Rtype::AXFR, Rtype::IXFR].contains(&kind) {
+    let [subdomain @ .., "consul"] = labels.as_slice() else { return Err(OptRcode::REFUSED) };
+    let is_zone_transfer = [Rtype::AXFR, Rtype::IXFR].contains(&kind);
+    if query.qclass() != Class::IN || is_zone_transfer {
         return Err(OptRcode::REFUSED);
     }
 
+    // An address answers only a query for its own family, or for any type.
     let address = |ip: IpAddr| {
         let record_type = if ip.is_ipv4() { Rtype::A } else { Rtype::AAAA };
         [record_type, Rtype::ANY].contains(&kind).then_some(Record::Address(ip))
     };
-    Ok(match zone::find(labels, catalog).ok_or(OptRcode::NXDOMAIN)? {
+    Ok(match zone::find(subdomain, catalog).ok_or(OptRcode::NXDOMAIN)? {
         Entry::Apex if kind == Rtype::SOA => vec![Record::Soa],
         Entry::Apex | Entry::Branch => Vec::new(),
         Entry::Host(ip) => address(ip).into_iter().collect(),
@@ -175,6 +177,7 @@ fn write_sections<'a>(
         push(&mut authority, &name("consul"), Record::Soa)?;
     }
 
+    // Add the addresses of the SRV targets, which saves the client a query for each.
     let targets = records.iter().filter_map(|record| match record {
         Record::Service(address) => Some(address.ip()),
         Record::Address(_) | Record::Soa => None,

@@ -59,14 +59,16 @@ pub(crate) fn refuse_options(request: &ApiRequest, headers: &HeaderMap) -> Resul
         return Err(Failure::unsupported(&format!("locks (?{name})"), LOCK_HINT));
     }
 
-    let is_set = |name: &&str| request.params(name).any(|value| !value.is_empty());
-    if let Some(name) = SELECTORS.into_iter().find(is_set) {
-        return Err(Failure::unsupported(&format!("?{name}"), "remove the parameter"));
+    // An empty parameter or header selects nothing, so it is accepted.
+    for name in SELECTORS {
+        if request.params(name).any(|value| !value.is_empty()) {
+            return Err(Failure::unsupported(&format!("?{name}"), "remove the parameter"));
+        }
     }
-
-    let is_sent = |name: &&str| headers.get_all(*name).iter().any(|value| !value.is_empty());
-    if let Some(name) = ["x-consul-namespace", "x-consul-partition"].into_iter().find(is_sent) {
-        return Err(Failure::unsupported(name, "remove the header"));
+    for name in ["x-consul-namespace", "x-consul-partition"] {
+        if headers.get_all(name).iter().any(|value| !value.is_empty()) {
+            return Err(Failure::unsupported(name, "remove the header"));
+        }
     }
 
     let mut datacenters = request.params("dc").chain(request.params("datacenter"));

@@ -70,7 +70,8 @@ pub(crate) fn parse_json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError>
         return Err(HttpError::bad_request(format!("invalid JSON: more than {VALUES_MAX} values")));
     }
 
-    // Parser errors give a position but never quote the input, so they are safe to return.
+    // Parser errors give a position but never quote the input, so they are safe to return. Only
+    // the text identifies trailing data, for which Docker has a message of its own.
     serde_json::from_slice(bytes).map_err(|error| match error.to_string() {
         text if text.starts_with("trailing characters") => {
             HttpError::bad_request("unexpected content after JSON")

@@ -57,7 +57,8 @@ impl Engine {
             .map_err(|error| engine_error(&error))
     }
 
-    /// Forwards a client's request to the engine.
+    /// Forwards a client's request to the engine. If the engine upgrades the connection, as it does
+    /// for a terminal, the bytes are then relayed in both directions in the background.
     pub(crate) async fn forward<B>(&self, mut request: Request<B>) -> HttpResult
     where
         B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,

@@ -35,10 +35,8 @@ impl HttpError {
 
     /// Returns the error for a request that needs an engine when none is available to the caller.
     pub(crate) fn no_engine() -> Self {
-        Self::new(
-            StatusCode::NOT_IMPLEMENTED,
-            "images, containers, networks and volumes are not supported without a Docker Engine, and none is available to you on this node: start cofferd with --runner docker, and run this command as root",
-        )
+        let message = "images, containers, networks and volumes are not supported without a Docker Engine, and none is available to you on this node: start cofferd with --runner docker, and run this command as root";
+        Self::new(StatusCode::NOT_IMPLEMENTED, message)
     }
 
     /// Strips the gRPC prefix, to match the lookup errors that Docker generates itself before

@@ -128,6 +128,7 @@ async fn swarm_info(backend: &Backend) -> Value {
         return info;
     }
 
+    // This node's address is the host of its own entry among the managers.
     let local = status.managers.iter().find(|manager| manager.node_id == status.node_id);
     let host = local.and_then(|local| local.addr.rsplit_once(':')).map_or("", |(host, _)| host);
     info["NodeAddr"] = host.into();
@@ -140,9 +141,9 @@ async fn swarm_info(backend: &Backend) -> Value {
     match (nodes::fetch_all(backend).await, swarm::cluster_json(backend).await) {
         (Ok(listing), Ok(cluster)) => {
             let managers = listing.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);
-            let managers = managers.count();
-            info["Managers"] = managers.into();
-            if managers == 2 {
+            let manager_count = managers.count();
+            info["Managers"] = manager_count.into();
+            if manager_count == 2 {
                 info["Warnings"] = json!([TWO_MANAGERS]);
             }
             info["Nodes"] = listing.nodes.len().into();

@@ -24,17 +24,27 @@ const MULTIPLEXED_SINCE: u32 = 42;
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 
-/// The client's options for selecting and formatting log lines.
-struct LogOptions {
-    /// The selected streams: 1 for standard output, 2 for standard error.
-    streams: Vec<u8>,
-    timestamps: bool,
-    details: bool,
-    /// Whether to omit the headers, as clients expect for TTY output.
-    is_raw: bool,
+/// The service or task whose log is requested.
+struct Source {
+    service: String,
     /// If set, only this task's lines are returned.
     task: Option<String>,
-    service: String,
+    /// Whether to omit the headers, as clients expect for TTY output.
+    is_raw: bool,
+}
+
+/// The output streams that the client has selected.
+struct Streams {
+    stdout: bool,
+    stderr: bool,
+}
+
+/// The client's options for selecting and formatting log lines.
+struct LogOptions {
+    source: Source,
+    streams: Streams,
+    timestamps: bool,
+    details: bool,
     /// Node IDs by hostname, because log lines identify their node by hostname.
     nodes: BTreeMap<String, String>,
 }
@@ -46,7 +56,8 @@ pub(crate) async fn service_logs(
     version: u32,
 ) -> HttpResult {
     let service = services::find(backend, reference).await?;
-    follow(backend, service.id, service.spec.task.has_tty(), None, query, version).await
+    let source = Source { service: service.id, task: None, is_raw: service.spec.task.has_tty() };
+    follow(backend, source, query, version).await
 }
 
 pub(crate) async fn task_logs(
@@ -59,25 +70,14 @@ pub(crate) async fn task_logs(
     // stream.
     let (task, is_raw) =
         response::with_list_quota(backend, tasks::find_with_tty(backend, reference)).await?.0;
-    follow(backend, task.service_id, is_raw, Some(task.id), query, version).await
+    let source = Source { service: task.service_id, task: Some(task.id), is_raw };
+    follow(backend, source, query, version).await
 }
 
-/// Streams the logs of a service, or of one `task`. `is_raw` turns off multiplexing.
-async fn follow(
-    backend: &Backend,
-    service: String,
-    is_raw: bool,
-    task: Option<String>,
-    query: &Query,
-    version: u32,
-) -> HttpResult {
-    let mut streams = Vec::new();
-    for (name, number) in [("stdout", STDOUT), ("stderr", STDERR)] {
-        if query.flag(name) {
-            streams.push(number);
-        }
-    }
-    if streams.is_empty() {
+/// Streams the lines of `source` that the query selects.
+async fn follow(backend: &Backend, source: Source, query: &Query, version: u32) -> HttpResult {
+    let streams = Streams { stdout: query.flag("stdout"), stderr: query.flag("stderr") };
+    if !streams.stdout && !streams.stderr {
         return Err(HttpError::bad_request("Bad parameters: you must choose at least one stream"));
     }
 
@@ -87,20 +87,24 @@ async fn follow(
         _ => return Err(HttpError::bad_request("invalid tail: expected a number or 'all'")),
     };
     let request = v1::LogsRequest {
-        reference: service.clone(),
+        reference: source.service.clone(),
         follow: query.flag("follow"),
         tail,
         since: time::parse(query.text("since"))?.unwrap_or(0),
     };
 
+    let content_type = if version >= MULTIPLEXED_SINCE && !source.is_raw {
+        "application/vnd.docker.multiplexed-stream"
+    } else {
+        "application/vnd.docker.raw-stream"
+    };
+
     let nodes = nodes::fetch_all(backend).await?.nodes.into_iter();
     let options = LogOptions {
+        source,
         streams,
         timestamps: query.flag("timestamps"),
         details: query.flag("details"),
-        is_raw,
-        task,
-        service,
         nodes: nodes.map(|node| (node.hostname, node.id)).collect(),
     };
 
@@ -110,25 +114,17 @@ async fn follow(
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
 
-    let content_type = if version >= MULTIPLEXED_SINCE && !is_raw {
-        "application/vnd.docker.multiplexed-stream"
-    } else {
-        "application/vnd.docker.raw-stream"
-    };
     Ok(build_response(StatusCode::OK, content_type, StreamBody::new(frames).boxed_unsync()))
 }
 
 impl LogOptions {
     /// Formats a line as Docker does. Returns `None` if the client did not ask for it.
     fn frame(&self, line: &v1::LogsChunk) -> Option<Vec<u8>> {
-        let stream = match line.stream() {
-            v1::LogStream::Stderr => STDERR,
-            v1::LogStream::Stdout | v1::LogStream::Unknown => STDOUT,
-        };
-        if !self.streams.contains(&stream) {
-            return None;
-        }
-        if self.task.as_ref().is_some_and(|task| *task != line.task_id) {
+        let Source { service, task, is_raw } = &self.source;
+        let is_stderr = line.stream() == v1::LogStream::Stderr;
+        let is_selected = if is_stderr { self.streams.stderr } else { self.streams.stdout };
+        let is_other_task = task.as_ref().is_some_and(|task| *task != line.task_id);
+        if !is_selected || is_other_task {
             return None;
         }
 
@@ -140,8 +136,8 @@ impl LogOptions {
         if self.details {
             let node = self.nodes.get(&line.node_hostname).map_or("", String::as_str);
             let details = format!(
-                "com.docker.swarm.node.id={node},com.docker.swarm.service.id={},com.docker.swarm.task.id={} ",
-                self.service, line.task_id
+                "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={} ",
+                line.task_id
             );
             text.extend_from_slice(details.as_bytes());
         }
@@ -149,10 +145,11 @@ impl LogOptions {
         text.extend_from_slice(&line.line);
         text.push(b'\n');
 
-        if self.is_raw {
+        if *is_raw {
             return Some(text);
         }
         // A multiplexed frame starts with the stream, three zeros and the length.
+        let stream = if is_stderr { STDERR } else { STDOUT };
         let length = saturate::<u32>(text.len()).to_be_bytes();
         Some([&[stream, 0, 0, 0], &length[..], &text].concat())
     }
@@ -165,12 +162,10 @@ mod tests {
     #[test]
     fn log_frame_has_stream_length_and_details() {
         let options = LogOptions {
-            streams: vec![2],
+            source: Source { service: "s".to_owned(), task: None, is_raw: false },
+            streams: Streams { stdout: false, stderr: true },
             timestamps: true,
             details: true,
-            is_raw: false,
-            task: None,
-            service: "s".to_owned(),
             nodes: [("host".to_owned(), "n".to_owned())].into(),
         };
         let mut line = v1::LogsChunk {

@@ -57,11 +57,12 @@ pub(crate) async fn handle(
             let bytes = body::read_all(body).await?;
             let value = body::parse_json(&head, &bytes)?;
             let fields = JsonObject::from_value(&value)?;
+
             let is_in_stack = fields.labels("Labels")?.contains_key(STACK);
-            if is_in_stack
+            let is_for_swarm = is_in_stack
                 || fields.text("Driver")? == "overlay"
-                || fields.text("Scope")? == "swarm"
-            {
+                || fields.text("Scope")? == "swarm";
+            if is_for_swarm {
                 return create(backend, fields, is_in_stack).await;
             }
             forward(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
@@ -171,10 +172,11 @@ fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
 
     // `encrypted` is safe to accept, because traffic never leaves the node.
     fields.object("Options")?.reject_unknown_fields(&["encrypted"])?;
+
     let ipam = fields.object("IPAM")?;
-    if ipam.reject_unknown_fields(&["Driver"]).is_err()
-        || !["", "default"].contains(&ipam.text("Driver")?.as_str())
-    {
+    let is_default_ipam = ipam.reject_unknown_fields(&["Driver"]).is_ok()
+        && ["", "default"].contains(&ipam.text("Driver")?.as_str());
+    if !is_default_ipam {
         return Err(HttpError::unsupported("IPAM (network subnets and addresses)"));
     }
 
@@ -250,16 +252,18 @@ async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> H
         .collect();
 
     if !is_for_stack && let Some(engine) = &backend.engine {
+        // With nothing to add, the engine's response can be passed on as it is.
         if items.is_empty() {
             return engine.forward(request).await;
         }
         let path = request.uri().path_and_query().map_or("/networks", |path| path.as_str());
         let engine_networks = engine.get_json(path).await?;
-        // Skip the bridges that back swarm networks, which are already listed.
-        let networks = engine_networks.as_array().into_iter().flatten();
-        items.extend(
-            networks.filter(|network| !network["Labels"][NETWORK_LABEL].is_string()).cloned(),
-        );
+        for network in engine_networks.as_array().into_iter().flatten() {
+            // Skip the bridges that back swarm networks, which are already listed.
+            if !network["Labels"][NETWORK_LABEL].is_string() {
+                items.push(network.clone());
+            }
+        }
     }
 
     ok(&items.into())

@@ -15,6 +15,7 @@ pub(crate) fn add_warnings(
     networks: &BTreeMap<String, Vec<String>>,
     engines: &BTreeSet<String>,
 ) {
+    // Only a running task can reach others, or be reached.
     let networks_of = |task: &v1::Task| match networks.get(&task.service_id) {
         Some(names) if task.state() == v1::TaskState::Running => names.as_slice(),
         _ => &[],
@@ -32,6 +33,7 @@ pub(crate) fn add_warnings(
         }
     }
 
+    // Warn each task about the first service that shares a network with it, but not its node.
     for task in tasks.iter_mut().filter(|task| task.error.is_empty()) {
         let services = networks_of(task).iter().filter_map(|network| reachable.get(network));
         let unreachable = services

@@ -193,13 +193,12 @@ pub(crate) fn add_server_headers(response: &mut Response<Body>, versions: Versio
     if let Ok(newest) = HeaderValue::from_str(&format!("1.{}", versions.newest)) {
         response.headers_mut().entry(API_VERSION).or_insert(newest);
     }
+
+    let product = concat!("Coffer/", env!("CARGO_PKG_VERSION"), " (linux)");
     let server_headers = [
         (HeaderName::from_static("docker-experimental"), HeaderValue::from_static("false")),
         (HeaderName::from_static("ostype"), HeaderValue::from_static("linux")),
-        (
-            SERVER,
-            HeaderValue::from_static(concat!("Coffer/", env!("CARGO_PKG_VERSION"), " (linux)")),
-        ),
+        (SERVER, HeaderValue::from_static(product)),
     ];
     response.headers_mut().extend(server_headers);
 }

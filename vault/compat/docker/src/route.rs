@@ -45,11 +45,10 @@ pub(crate) async fn handle(backend: &Backend, request: Incoming) -> Response<Bod
         .await
         .and_then(|response| response::charge_quota(backend, response));
     let mut response = response.unwrap_or_else(|error| response::error_response(&error));
+
     let engine = backend.engine.as_ref();
-    response::add_server_headers(
-        &mut response,
-        engine.map_or(Versions::SUPPORTED, |engine| engine.known_versions()),
-    );
+    let versions = engine.map_or(Versions::SUPPORTED, |engine| engine.known_versions());
+    response::add_server_headers(&mut response, versions);
     response
 }
 
@@ -65,9 +64,9 @@ fn split_version_prefix<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a st
 async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let uri = request.uri().clone();
     let segments: Vec<&str> = uri.path().trim_start_matches('/').split('/').collect();
-    let (version, path) = split_version_prefix(&segments)?;
-    let path: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
-    let path = path.ok_or_else(|| HttpError::bad_request("invalid path"))?;
+    let (version, encoded) = split_version_prefix(&segments)?;
+    let decoded: Option<Vec<_>> = encoded.iter().map(|segment| percent_decoded(segment)).collect();
+    let path = decoded.ok_or_else(|| HttpError::bad_request("invalid path"))?;
     let names: Vec<&str> = path.iter().map(String::as_str).collect();
 
     if names.first().is_some_and(|first| ENGINE_PATHS.contains(first)) {
@@ -79,40 +78,49 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     // The reservation is held until the request has been handled.
     let permit = reserve_body(backend, &request)?;
 
-    if let ["networks", rest @ ..] = names.as_slice() {
-        let handler = Box::pin(networks::handle(backend, rest, &query, request));
-        return response::list_within_quota(backend, handler).await;
-    }
-
     let method = request.method().clone();
-    if ["GET", "HEAD"].contains(&method.as_str()) {
-        if names == ["events"] {
-            return Box::pin(events::follow(backend, &query, request)).await;
+    match (method.as_str(), names.as_slice()) {
+        (_, ["networks", rest @ ..]) => {
+            let handler = Box::pin(networks::handle(backend, rest, &query, request));
+            response::list_within_quota(backend, handler).await
         }
-        let handler = Box::pin(route_read(backend, &names, &query, version));
-        return match names.as_slice() {
-            ["services" | "tasks" | "secrets" | "configs" | "nodes"] | ["tasks", _] => {
-                response::list_within_quota(backend, handler).await
-            }
-            _ => handler.await,
-        };
+        ("GET" | "HEAD", ["events"]) => Box::pin(events::follow(backend, &query, request)).await,
+        // Inspecting a task counts as a list, because it fetches all tasks.
+        (
+            "GET" | "HEAD",
+            ["services" | "tasks" | "secrets" | "configs" | "nodes"] | ["tasks", _],
+        ) => {
+            let handler = Box::pin(route_read(backend, &names, &query, version));
+            response::list_within_quota(backend, handler).await
+        }
+        ("GET" | "HEAD", _) => Box::pin(route_read(backend, &names, &query, version)).await,
+        _ => run_change(backend, request, path, query, version, permit).await,
     }
+}
 
+/// Reads a request that changes something, and handles it to completion even if the client
+/// disconnects. The `permit` for its body is held until then.
+async fn run_change(
+    backend: &Backend,
+    request: Incoming,
+    path: Vec<String>,
+    query: Query,
+    version: u32,
+    permit: OwnedSemaphorePermit,
+) -> HttpResult {
     let (head, body) = request.into_parts();
-    let body = if method == "POST" {
-        body::parse_json(&head, &body::read_all(body).await?)?
-    } else {
-        Value::Null
+    let body = match head.method.as_str() {
+        "POST" => body::parse_json(&head, &body::read_all(body).await?)?,
+        _ => Value::Null,
     };
     let registry_auth = credentials::from_headers(&head.headers)?;
 
-    // A change runs to completion even if the client disconnects.
     let task_backend = backend.clone();
     let (sender, receiver) = oneshot::channel();
     (backend.protect)(Box::pin(async move {
         let _permit = permit;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();
-        let route = (method.as_str(), names.as_slice());
+        let route = (head.method.as_str(), names.as_slice());
         let handler = route_write(&task_backend, route, &query, &body, registry_auth, version);
         // The client may have disconnected.
         sender.send(handler.await).ok();

@@ -143,16 +143,7 @@ pub(crate) async fn update(
     registry_auth: Option<Vec<u8>>,
 ) -> HttpResult {
     let expected = query.version("service")?;
-    let is_rollback = match query.text("rollback") {
-        "" | "none" => false,
-        "previous" => true,
-        other => {
-            return Err(HttpError::bad_request(format!("unrecognized rollback option {other}")));
-        }
-    };
-    if !is_rollback && !["", "spec"].contains(&query.text("registryAuthFrom")) {
-        return Err(HttpError::unsupported("a registryAuthFrom other than spec"));
-    }
+    let is_rollback = parse_is_rollback(query)?;
 
     let Service { id: reference, version_index, spec: old_spec, .. } =
         find(backend, reference).await?;
@@ -166,6 +157,7 @@ pub(crate) async fn update(
         docker::read(JsonObject::from_value(body)?, Some(&old_spec))?;
     let name = spec.name.clone();
 
+    // If the service had no credentials before, the new ones are removed again on failure.
     let mut new_registry = None;
     // An update that is going to be rejected must not change the credentials.
     if let Some(registry_auth) = registry_auth
@@ -188,6 +180,16 @@ pub(crate) async fn update(
 
     result?;
     ok(&json!({ "Warnings": warnings_json(warnings) }))
+}
+
+/// Returns whether an update's query asks for a rollback, and rejects unsupported options.
+fn parse_is_rollback(query: &Query) -> Result<bool, HttpError> {
+    match query.text("rollback") {
+        "previous" => Ok(true),
+        "" | "none" if ["", "spec"].contains(&query.text("registryAuthFrom")) => Ok(false),
+        "" | "none" => Err(HttpError::unsupported("a registryAuthFrom other than spec")),
+        other => Err(HttpError::bad_request(format!("unrecognized rollback option {other}"))),
+    }
 }
 
 pub(crate) async fn remove(backend: &Backend, reference: &str) -> HttpResult {

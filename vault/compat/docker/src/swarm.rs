@@ -35,6 +35,7 @@ async fn require_no_swarm(backend: &Backend) -> Result<(), HttpError> {
     }
 }
 
+/// Creates a swarm, and responds with this node's ID.
 pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
     let fields = JsonObject::from_value(body)?;
     if !fields.flag("ForceNewCluster")? {
@@ -105,13 +106,13 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
             advertise_addr: fields.text("AdvertiseAddr")?,
             availability: Some(nodes::parse_availability(&fields.text("Availability")?)?.into()),
             listen_addr: fields.text("ListenAddr")?,
-            volumes: false,
-            if_missing: false,
+            ..Default::default()
         };
 
         let mut swarm = calls::cluster(&backend.calls);
         match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {
             Ok(Ok(response)) if response.get_ref().done => return empty_response(StatusCode::OK),
+            // The join has not finished in time, and continues in the background.
             Ok(Ok(_)) | Err(_) => return Err(unavailable(STILL_JOINING)),
             // Trying the next address would undo the operator's leave.
             Ok(Err(status)) if status.code() == Code::Aborted => return Err(status.into()),
@@ -258,6 +259,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
 
     let root_status = root_certificate::status(backend).await?;
     let root = RootChange::of(fields.object("CAConfig")?, &settings, &root_status)?;
+    // The counter is stored separately, once the rotation has begun.
     let force_rotate = settings.force_rotate.take();
     if matches!(root, Some(RootChange::Rotate(_))) {
         // The rotation request already carries the new certificate lifetime.
@@ -275,7 +277,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     let later_changes =
         if root.is_some() { changes.as_slice() } else { changes.get(1..).unwrap_or_default() };
     for change in later_changes {
-        change.apply(backend, true).await?;
+        change.apply(backend, Mode::DryRun).await?;
     }
 
     if let Some(root) = root {
@@ -286,11 +288,11 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         // must not fail the call. Losing the value is harmless, because a client requests the next
         // rotation by incrementing whatever value is stored.
         let counter_update = v1::ClusterSettings { force_rotate, ..v1::ClusterSettings::default() };
-        Change::Set(counter_update.into()).apply(backend, false).await.ok();
+        Change::Set(counter_update.into()).apply(backend, Mode::Commit).await.ok();
     }
 
     for change in &changes {
-        change.apply(backend, false).await?;
+        change.apply(backend, Mode::Commit).await?;
     }
     empty_response(StatusCode::OK)
 }
@@ -304,9 +306,16 @@ enum Change {
     Set(Box<v1::ClusterSettings>),
 }
 
+enum Mode {
+    /// Only checks whether the change would be accepted.
+    DryRun,
+    Commit,
+}
+
 impl Change {
-    /// Applies the change. With `dry_run`, only checks whether it would be accepted.
-    async fn apply(&self, backend: &Backend, dry_run: bool) -> Result<(), HttpError> {
+    /// Sends the change to the manager.
+    async fn apply(&self, backend: &Backend, mode: Mode) -> Result<(), HttpError> {
+        let dry_run = matches!(mode, Mode::DryRun);
         let mut swarm = calls::cluster(&backend.calls);
         match self {
             Self::Autolock(is_on) => {
@@ -351,10 +360,8 @@ fn parse_changes(
         (query.flag("rotateManagerToken"), Change::Token(v1::NodeRole::Manager)),
         (rotates_key, Change::UnlockKey),
     ];
-    Ok(candidates
-        .into_iter()
-        .filter_map(|(is_requested, change)| is_requested.then_some(change))
-        .collect())
+    let requested = candidates.into_iter().filter(|(is_requested, _)| *is_requested);
+    Ok(requested.map(|(_, change)| change).collect())
 }
 
 #[cfg(test)]

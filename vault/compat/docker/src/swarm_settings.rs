@@ -74,18 +74,19 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::ClusterSettings, HttpErr
 
     // Go clients send 0 for an unset field.
     let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
-    let has_history = orchestration.has(history_field);
+
+    // The history limit is the exception, because 0 is a valid limit.
+    let mut task_history_limit = None;
+    if orchestration.has(history_field) {
+        task_history_limit = Some(orchestration.signed_number(history_field)?);
+    }
+
     Ok(v1::ClusterSettings {
-        task_history_limit: if has_history {
-            Some(orchestration.signed_number(history_field)?)
-        } else {
-            None
-        },
+        task_history_limit,
         cert_expiry_secs: expiry_ns.map(|nanos| nanos / SECOND_NS),
         labels: labels.map(|labels| v1::Labels { labels }),
         force_rotate: authority.number("ForceRotate")?.filter(|count| *count != 0),
-        keep_deleted_secs: None,
-        api: None,
+        ..Default::default()
     })
 }
 
@@ -106,8 +107,7 @@ pub(crate) fn changed_settings(
         cert_expiry_secs: if_changed(requested.cert_expiry_secs, current.cert_expiry_secs.as_ref()),
         labels: if_changed(requested.labels, current.labels.as_ref()),
         force_rotate: if_changed(requested.force_rotate, current.force_rotate.as_ref()),
-        keep_deleted_secs: None,
-        api: None,
+        ..Default::default()
     }
 }
 
@@ -118,8 +118,7 @@ pub(crate) fn defaults() -> v1::ClusterSettings {
         cert_expiry_secs: Some(coffer_pki::leaf::LIFETIME_DEFAULT_SECS),
         labels: Some(v1::Labels::default()),
         force_rotate: Some(0),
-        keep_deleted_secs: None,
-        api: None,
+        ..Default::default()
     }
 }
 
@@ -149,6 +148,7 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
     spec.object("Dispatcher")?.reject_unknown_fields(&fixed)?;
 
     spec.object("EncryptionConfig")?.reject_unknown_fields(&["AutoLockManagers"])?;
+    // `LogDriver` is the only field that Docker defines here.
     let defaults = spec.object("TaskDefaults")?.reject_unknown_fields(&[]);
     defaults.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "set it on each service instead"))
 }

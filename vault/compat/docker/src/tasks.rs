@@ -66,9 +66,10 @@ async fn fetch_all(
             networks.insert(id.clone(), names);
         }
 
+        // Only the first specs are cached, which bounds the memory of a request.
         bytes = bytes.saturating_add(spec.memory_bytes());
         let summary = ServiceSummary {
-            has_labels: filters.matches_labels("label", spec.labels.as_map()),
+            matches_labels: filters.matches_labels("label", spec.labels.as_map()),
             has_tty: spec.task.has_tty(),
             iteration: job.map(|job| job.iteration),
             spec: (bytes <= TEMPLATE_BYTES_KEPT).then_some(spec),
@@ -103,6 +104,7 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     let mut newest = BTreeMap::new();
     for task in service_tasks {
         newest.insert(task.slot, task);
+        // States are ordered, and those after `Complete` mean that the task is meant to stop.
         let is_current_run = !spec.is_job() || !task.is_outdated;
         if is_current_run && task.desired_state() <= v1::TaskState::Complete {
             used_slots.insert(task.slot);
@@ -141,7 +143,8 @@ fn placeholder_task(service: &Service, slot: u64) -> v1::Task {
 
 /// The details of a service that are needed to list its tasks.
 struct ServiceSummary {
-    has_labels: bool,
+    /// Whether the service's labels match the request's filters.
+    matches_labels: bool,
     has_tty: bool,
     /// The current iteration, if the service is a job.
     iteration: Option<u64>,
@@ -162,6 +165,19 @@ struct TaskFormatter {
 impl TaskFormatter {
     fn new(backend: &Backend, services: ServiceSummaries) -> Self {
         Self { backend: backend.clone(), services, last: (String::new(), None) }
+    }
+
+    /// Streams the tasks as a JSON array, because each includes its own copy of a potentially large
+    /// template.
+    fn into_list(self, mut tasks: Vec<v1::Task>) -> HttpResult {
+        // Keep each service's tasks together, so that its template is fetched only once.
+        tasks.sort_by(|a, b| a.service_id.cmp(&b.service_id));
+
+        let start = (tasks.into_iter(), self);
+        response::list(stream::unfold(start, async |(mut tasks, mut formatter)| {
+            let text = formatter.format_task(&tasks.next()?).await.to_string();
+            Some((Ok(text.into_bytes()), (tasks, formatter)))
+        }))
     }
 
     async fn format_task(&mut self, task: &v1::Task) -> Value {
@@ -189,24 +205,6 @@ impl TaskFormatter {
 
     /// Returns a task in the JSON form of Docker's API.
     fn task(&self, task: &v1::Task) -> Value {
-        let mut status = json!({
-            "Timestamp": time::rfc3339(task.status_at),
-            "State": task.state().word(),
-            "Message": task.state().word(),
-            "ContainerStatus": { "ExitCode": task.exit_code.unwrap_or(0) },
-            "PortStatus": {},
-        });
-        if let Some(Ok(container)) = task.container.clone().map(message::decode_container) {
-            status["ContainerStatus"]["ContainerID"] = container.id.into();
-            if !container.ports.is_empty() {
-                status["PortStatus"]["Ports"] =
-                    container.ports.into_iter().map(docker::port).collect();
-            }
-        }
-        if !task.error.is_empty() {
-            status["Err"] = task.error.as_str().into();
-        }
-
         let mut object = json!({
             "ID": task.id,
             "Version": { "Index": 1 },
@@ -221,6 +219,7 @@ impl TaskFormatter {
         // Swarm numbers a job's slots from 0 rather than 1, and Docker's client waits for each of
         // those slots.
         let slot = if job.is_some() { task.slot.saturating_sub(1) } else { task.slot };
+        // Swarm omits a slot of 0, which is also what a global service's tasks have.
         if slot != 0 {
             object["Slot"] = slot.into();
         }
@@ -231,12 +230,34 @@ impl TaskFormatter {
         }
 
         object["NodeID"] = task.node_id.as_str().into();
-        object["Status"] = status;
+        object["Status"] = status_json(task);
         object["DesiredState"] = task.desired_state().word().into();
         object
     }
 }
 
+/// Returns the `Status` section of a task.
+fn status_json(task: &v1::Task) -> Value {
+    let mut status = json!({
+        "Timestamp": time::rfc3339(task.status_at),
+        "State": task.state().word(),
+        "Message": task.state().word(),
+        "ContainerStatus": { "ExitCode": task.exit_code.unwrap_or(0) },
+        "PortStatus": {},
+    });
+    if let Some(Ok(container)) = task.container.clone().map(message::decode_container) {
+        status["ContainerStatus"]["ContainerID"] = container.id.into();
+        if !container.ports.is_empty() {
+            status["PortStatus"]["Ports"] = container.ports.into_iter().map(docker::port).collect();
+        }
+    }
+    if !task.error.is_empty() {
+        status["Err"] = task.error.as_str().into();
+    }
+    status
+}
+
+/// Lists the tasks that match the query's filters.
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let filters = query.parse_filters(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
@@ -249,21 +270,15 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     // has no service. Waiting for too many tasks is safer than, for example, starting a second copy
     // of a database.
     let is_stack_gone = query.text("filters").contains(STACK)
-        && !services.values().any(|service| service.has_labels);
+        && !services.values().any(|service| service.matches_labels);
     let matches_unlabeled = filters.matches_labels("label", &BTreeMap::new());
     tasks.retain(|task| match services.get(&task.service_id) {
-        Some(service) => service.has_labels,
+        Some(service) => service.matches_labels,
         None => matches_unlabeled || (is_stack_gone && may_be_running(task, &nodes)),
     });
-    tasks.retain(|task| matches_filters(&filters, task, &self_id));
-    tasks.sort_by(|a, b| a.service_id.cmp(&b.service_id));
 
-    // Stream the tasks, because each includes its own copy of a potentially large template.
-    let start = (tasks.into_iter(), TaskFormatter::new(backend, services));
-    response::list(stream::unfold(start, async |(mut tasks, mut formatter)| {
-        let text = formatter.format_task(&tasks.next()?).await.to_string();
-        Some((Ok(text.into_bytes()), (tasks, formatter)))
-    }))
+    tasks.retain(|task| matches_filters(&filters, task, &self_id));
+    TaskFormatter::new(backend, services).into_list(tasks)
 }
 
 fn may_be_running(task: &v1::Task, nodes: &[v1::Node]) -> bool {

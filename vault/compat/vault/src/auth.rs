@@ -120,7 +120,7 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
     // `lease` is the former name of `ttl`.
     let ttl: Duration = body.take_or_default("ttl")?;
     let lease: Duration = body.take_or_default("lease")?;
-    let ttl_secs = if ttl.is_zero() { lease } else { ttl }.as_secs();
+    let ttl_secs = if ttl.is_zero() { lease.as_secs() } else { ttl.as_secs() };
     let child = v1::CreateSessionRequest {
         ttl_secs,
         max_ttl_secs: body.take_or_default::<Duration>("explicit_max_ttl")?.as_secs(),

@@ -46,21 +46,18 @@ pub(crate) async fn read(body: Body, is_public: bool) -> Result<Zeroizing<Vec<u8
 impl Scanner {
     /// Checks the next chunk of a JSON body against the limits on strings and nesting.
     fn scan(&mut self, chunk: &[u8]) -> Result<(), Failure> {
-        let exceeds = |limit: usize, unit: &str| {
-            Err(Failure::invalid(format!("failed to parse JSON input: more than {limit} {unit}")))
-        };
         for &byte in chunk {
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
                 b'\\' if self.is_in_string => self.is_escaped = true,
                 _ if self.is_in_string => self.is_in_string = byte != b'"',
-                b'"' if self.strings == STRINGS_MAX => return exceeds(STRINGS_MAX, "strings"),
+                b'"' if self.strings == STRINGS_MAX => return Err(exceeds(STRINGS_MAX, "strings")),
                 b'"' => {
                     self.is_in_string = true;
                     self.strings += 1;
                 }
                 b'{' | b'[' if self.depth == DEPTH_MAX => {
-                    return exceeds(DEPTH_MAX, "levels of nesting");
+                    return Err(exceeds(DEPTH_MAX, "levels of nesting"));
                 }
                 b'{' | b'[' => self.depth += 1,
                 b'}' | b']' => self.depth = self.depth.saturating_sub(1),
@@ -69,4 +66,8 @@ impl Scanner {
         }
         Ok(())
     }
+}
+
+fn exceeds(limit: usize, unit: &str) -> Failure {
+    Failure::invalid(format!("failed to parse JSON input: more than {limit} {unit}"))
 }

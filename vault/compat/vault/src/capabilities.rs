@@ -42,6 +42,8 @@ pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> 
 async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>, Status> {
     let route = Route::of(path);
     let mut list = Vec::new();
+
+    // Ask about each of Coffer's verbs that applies. Most routes have none.
     let (kind, name, verbs) = permissions(route).unwrap_or_default();
     for (verb, granted) in verbs {
         let verb = (*verb).to_owned();
@@ -64,6 +66,7 @@ async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>
         }
     }
 
+    // The endpoints for the caller's own token need no permission.
     match path.rsplit_once('/').unwrap_or_default() {
         ("auth/token", "lookup-self") => list.push("read"),
         ("auth/token", "create" | "renew-self" | "revoke-self") => list.push("update"),

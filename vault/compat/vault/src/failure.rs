@@ -37,10 +37,8 @@ impl Failure {
     }
 
     pub(crate) fn wrong_method() -> Self {
-        Self::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "1 error occurred:\n\t* unsupported operation\n\n",
-        )
+        let message = "1 error occurred:\n\t* unsupported operation\n\n";
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, message)
     }
 
     pub(crate) fn into_response(self) -> Response {
@@ -52,22 +50,26 @@ impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let text = status.message();
         let wrong_role = ErrorReason::of(&status).filter(|reason| reason.is_wrong_role());
-        let (code, text) = match (wrong_role, status.code()) {
-            (Some(ErrorReason::Locked), _) => (StatusCode::SERVICE_UNAVAILABLE, "Vault is sealed"),
-            (Some(_), _) | (_, Code::Unavailable) => (StatusCode::SERVICE_UNAVAILABLE, text),
-            (_, Code::NotFound) => return Self::not_found(),
-            (_, Code::Unauthenticated) => (StatusCode::FORBIDDEN, "permission denied"),
-            (_, Code::PermissionDenied) => {
+        let is_locked = wrong_role == Some(ErrorReason::Locked);
+
+        // The fixed texts are those of Vault.
+        let (code, text) = match status.code() {
+            _ if is_locked => (StatusCode::SERVICE_UNAVAILABLE, "Vault is sealed"),
+            _ if wrong_role.is_some() => (StatusCode::SERVICE_UNAVAILABLE, text),
+            Code::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, text),
+            Code::NotFound => return Self::not_found(),
+            Code::Unauthenticated => (StatusCode::FORBIDDEN, "permission denied"),
+            Code::PermissionDenied => {
                 (StatusCode::FORBIDDEN, "1 error occurred:\n\t* permission denied\n\n")
             }
-            (_, Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists) => {
+            Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists => {
                 (StatusCode::BAD_REQUEST, text)
             }
-            (_, Code::OutOfRange) => (StatusCode::PAYLOAD_TOO_LARGE, text),
-            (_, Code::ResourceExhausted) => (StatusCode::TOO_MANY_REQUESTS, text),
-            (_, Code::Unimplemented) => (StatusCode::NOT_IMPLEMENTED, text),
+            Code::OutOfRange => (StatusCode::PAYLOAD_TOO_LARGE, text),
+            Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, text),
+            Code::Unimplemented => (StatusCode::NOT_IMPLEMENTED, text),
             // The change may still be applied, whereas 503 promises that it was not.
-            (_, Code::DeadlineExceeded) => (StatusCode::GATEWAY_TIMEOUT, text),
+            Code::DeadlineExceeded => (StatusCode::GATEWAY_TIMEOUT, text),
             _ => (StatusCode::INTERNAL_SERVER_ERROR, text),
         };
         Self::new(code, text)

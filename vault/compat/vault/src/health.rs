@@ -64,6 +64,7 @@ pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Res
         _ => return Err(Failure::wrong_method()),
     }
 
+    // A node that is locked or not in a cluster rejects the call. In Vault's terms, it is sealed.
     let reply = PublicClient::new(request.channel).health(v1::PublicHealthRequest {}).await;
     let reason = reply.as_ref().err().and_then(ErrorReason::of);
     let initialized = reason != Some(ErrorReason::NotInCluster);

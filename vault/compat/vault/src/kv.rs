@@ -62,8 +62,7 @@ pub(crate) async fn serve(
 ) -> Result<Response, Failure> {
     let path = format!("{mount}/{key}");
     match (endpoint, request.operation) {
-        ("data", Operation::Read) => read(request, path, false).await,
-        ("subkeys", Operation::Read) => read(request, path, true).await,
+        ("data" | "subkeys", Operation::Read) => read(request, path, endpoint).await,
         ("data", Operation::Write | Operation::Patch) => write(request, path).await,
         ("data", Operation::Delete) | ("delete", Operation::Write) => {
             mark(request, path, KvMark::Delete).await
@@ -83,11 +82,8 @@ pub(crate) async fn serve(
     }
 }
 
-async fn read(
-    mut request: ApiRequest,
-    path: String,
-    is_subkeys: bool,
-) -> Result<Response, Failure> {
+/// Responds with a version's value, or with only its keys if `endpoint` is `subkeys`.
+async fn read(mut request: ApiRequest, path: String, endpoint: &str) -> Result<Response, Failure> {
     let version = clamp(request.query.take_or_default("version")?);
     let call = v1::KvGetRequest { path, version };
     let v1::KvValue { version, data, labels, refresh_secs } =
@@ -96,7 +92,7 @@ async fn read(
     let (status, metadata) = describe(version, labels);
     let data = status.is_success().then(|| serde_json::from_slice(&text)).transpose();
     let data = data.map_err(|_| Status::internal("the stored value is not valid JSON"))?;
-    if is_subkeys {
+    if endpoint == "subkeys" {
         let depth = request.query.take("depth")?.filter(|depth| *depth > 0).unwrap_or(u32::MAX);
         let subkeys = data.and_then(|object| Subkeys::of(object, depth));
         return Ok(envelope::json(status, &Envelope::data(SubkeysResponse { subkeys, metadata })));

@@ -63,11 +63,8 @@ pub(crate) async fn list(request: ApiRequest) -> Result<BTreeMap<String, Mount>,
     request.require(Operation::Read)?;
     let response =
         MountsClient::new(request.channel).list(v1::ListMountsRequest {}).await?.into_inner();
-    Ok(response
-        .mounts
-        .into_iter()
-        .map(|mount| (format!("{}/", mount.name), Mount::kv(mount)))
-        .collect())
+    let mounts = response.mounts.into_iter();
+    Ok(mounts.map(|mount| (format!("{}/", mount.name), Mount::kv(mount))).collect())
 }
 
 /// Serves `sys/internal/ui/mounts`.
@@ -103,35 +100,35 @@ pub(crate) async fn preflight(request: ApiRequest, path: &str) -> Result<Respons
 pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
     let ApiRequest { channel, operation, mut body, .. } = request;
     let (name, rest) = route::split(path);
-    let call = match (rest, operation) {
-        ("", Operation::Read) => {
-            return Ok(envelope::mirrored_response(&find_mount(channel, name).await?));
-        }
+    match (rest, operation) {
+        ("", Operation::Read) => Ok(envelope::mirrored_response(&find_mount(channel, name).await?)),
         ("tune", Operation::Read) => {
             let Mount { config, description, options, .. } = find_mount(channel, name).await?;
-            return Ok(envelope::mirrored_response(&Tuning { config, description, options }));
+            Ok(envelope::mirrored_response(&Tuning { config, description, options }))
         }
         ("", Operation::Delete) => {
             MountsClient::new(channel).remove(v1::MountRequest { name: name.to_owned() }).await?;
-            return Ok(envelope::no_content());
+            Ok(envelope::no_content())
         }
-        ("", Operation::Write) => parse_change(name, &mut body, true)?,
-        ("tune", Operation::Write) => {
-            let mount = find_mount(channel.clone(), name).await?;
-            if let Some(refusal) = unsupported::engine_error(mount.engine) {
-                return Err(refusal);
+        ("" | "tune", Operation::Write) => {
+            let is_new = rest.is_empty();
+            if !is_new {
+                let mount = find_mount(channel.clone(), name).await?;
+                if let Some(refusal) = unsupported::engine_error(mount.engine) {
+                    return Err(refusal);
+                }
             }
-            parse_change(name, &mut body, false)?
+
+            let change = parse_change(name, &mut body, is_new)?;
+            MountsClient::new(channel).configure(change).await?;
+            Ok(envelope::no_content())
         }
-        ("" | "tune", _) => return Err(Failure::wrong_method()),
+        ("" | "tune", _) => Err(Failure::wrong_method()),
         _ => {
             let hint = "mount only the first segment, and use folders below it";
-            return Err(Failure::unsupported("mount paths that contain a slash", hint));
+            Err(Failure::unsupported("mount paths that contain a slash", hint))
         }
-    };
-
-    MountsClient::new(channel).configure(call).await?;
-    Ok(envelope::no_content())
+    }
 }
 
 impl Mount {
@@ -182,6 +179,7 @@ fn parse_change(
     body: &mut Params,
     create: bool,
 ) -> Result<v1::ConfigureMountRequest, Failure> {
+    // A request to tune does not name the engine, so the caller has checked it.
     let engine: String = if create { body.take_or_default("type")? } else { "kv-v2".to_owned() };
     let mut options: Params = body.take_or_default("options")?;
     require_kv_v2(&engine, &options.take_or_default::<String>("version")?)?;

@@ -34,9 +34,22 @@ enum Format {
 struct Order {
     csr: String,
     names: Vec<String>,
-    /// A generated key as PEM, and Vault's name for its type.
-    key: Option<(Zeroizing<String>, &'static str)>,
+    key: Option<GeneratedKey>,
     warning: Option<String>,
+}
+
+struct GeneratedKey {
+    pem: Zeroizing<String>,
+    /// Vault's name for the type of key.
+    label: &'static str,
+}
+
+/// The parameters that `sign` and `issue` share.
+struct Options {
+    format: Format,
+    omits_root: bool,
+    /// The requested lifetime, or 0 for the profile's default.
+    ttl_secs: u64,
 }
 
 #[derive(Serialize)]
@@ -88,22 +101,14 @@ pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Respons
     let names = parse_names(body)?;
     let generated = NewKey::generate(kind, &entropy::source());
     let NewKey { key, csr, .. } = generated.map_err(|error| Status::internal(error.to_string()))?;
-    let key = Some((key.expose_pem(), label));
+    let key = Some(GeneratedKey { pem: key.expose_pem(), label });
     certify(request, role, Order { csr, names, key, warning: None }).await
 }
 
 /// Has an order signed under the profile `role`, and responds in the requested format.
 async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Response, Failure> {
     let ApiRequest { channel, mut body, .. } = request;
-    body.refuse(&["not_after", "not_before"], "use ttl")?;
-    // Clients verify only alternative names, so the common name is always one of them.
-    body.take::<bool>("exclude_cn_from_sans")?;
-    // Keys are always PKCS #8.
-    body.take::<String>("private_key_format")?;
-
-    let format = Format::parse(&body.take_or_default::<String>("format")?)?;
-    let omits_root: bool = body.take_or_default("remove_roots_from_chain")?;
-    let ttl_secs = body.take_or_default::<Duration>("ttl")?.as_secs();
+    let Options { format, omits_root, ttl_secs } = Options::parse(&mut body)?;
 
     let call = v1::SignCertRequest {
         profile: role.to_owned(),
@@ -117,17 +122,19 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
     let signed = signed.map_err(|status| refusal(status, role))?.into_inner();
     let cert = signed.cert.unwrap_or_default();
 
-    let key = order.key.as_ref().map(|(pem, _)| pem.as_str());
+    // A bundle contains the private key, so `certificate` is wiped too.
+    let key_pem = order.key.as_ref().map(|key| key.pem.as_str());
     let certificate = Zeroizing::new(match format {
-        Format::Bundle => [key.unwrap_or_default(), signed.chain.trim_end()].concat(),
+        Format::Bundle => [key_pem.unwrap_or_default(), signed.chain.trim_end()].concat(),
         Format::Pem | Format::Der => format.encode(first_block(&signed.chain)),
     });
+    let private_key = key_pem.map(|pem| Zeroizing::new(format.encode(pem)));
+
     let mut ca_chain: Vec<_> =
         split_pem_chain(&signed.issuer_path).map(|ca| format.encode(ca)).collect();
     if omits_root {
         ca_chain.pop();
     }
-    let private_key = key.map(|pem| Zeroizing::new(format.encode(pem)));
 
     let issued = Issued {
         certificate: &certificate,
@@ -136,16 +143,33 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         expiration: cert.expires_at,
         serial_number: with_colons(&cert.serial),
         private_key: private_key.as_ref().map(|key| key.as_str()),
-        private_key_type: order.key.as_ref().map(|(_, label)| *label),
+        private_key_type: order.key.as_ref().map(|key| key.label),
     };
 
-    let has_no_subject = key.is_some()
-        && Summary::from_pem(&signed.chain).is_some_and(|summary| summary.subject.is_empty());
-    let subject_warning = has_no_subject.then(|| format!("the subject has no common name. To add one: coffer cert profile update --cn first-dns {role}"));
+    let name_warning =
+        if order.key.is_some() { subject_warning(&signed.chain, role) } else { None };
     let envelope = Envelope::data(issued)
         .with_warning(order.warning)
-        .with_warning(ttl_warning(ttl_secs, &cert));
-    Ok(envelope.with_warning(subject_warning).with_warning(body.warning()).ok())
+        .with_warning(ttl_warning(ttl_secs, &cert))
+        .with_warning(name_warning)
+        .with_warning(body.warning());
+    Ok(envelope.ok())
+}
+
+impl Options {
+    fn parse(body: &mut Params) -> Result<Self, Failure> {
+        body.refuse(&["not_after", "not_before"], "use ttl")?;
+        // Clients verify only alternative names, so the common name is always one of them.
+        body.take::<bool>("exclude_cn_from_sans")?;
+        // Keys are always PKCS #8.
+        body.take::<String>("private_key_format")?;
+
+        Ok(Self {
+            format: Format::parse(&body.take_or_default::<String>("format")?)?,
+            omits_root: body.take_or_default("remove_roots_from_chain")?,
+            ttl_secs: body.take_or_default::<Duration>("ttl")?.as_secs(),
+        })
+    }
 }
 
 impl Format {
@@ -193,6 +217,13 @@ fn refusal(status: Status, role: &str) -> Failure {
     let Some((rejected_name, hint)) = parts else { return Failure::invalid(text) };
     let rejected_name = rejected_name.replace("the name ", "common name ");
     Failure::invalid(format!("{rejected_name} not allowed by this role;{hint}"))
+}
+
+/// Returns a warning if the first certificate in `chain` has an empty subject.
+fn subject_warning(chain: &str, role: &str) -> Option<String> {
+    let hint = format!("coffer cert profile update --cn first-dns {role}");
+    let is_empty = Summary::from_pem(chain)?.subject.is_empty();
+    is_empty.then(|| format!("the subject has no common name. To add one: {hint}"))
 }
 
 fn ttl_warning(requested_secs: u64, cert: &v1::Cert) -> Option<String> {

@@ -44,6 +44,7 @@ impl<'a> Route<'a> {
         let (endpoint, key) = split(rest);
         match (mount, endpoint) {
             ("auth", "token") | ("sys", "auth") => Self::Auth,
+            // A login path may be followed by a user name.
             ("auth", _) if key.rsplit('/').take(2).any(|part| part == "login") => Self::Login,
             ("auth", _) => Self::Auth,
             ("sys", "health" | "seal-status" | "leader" | "init") if key.is_empty() => {

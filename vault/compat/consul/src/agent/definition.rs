@@ -32,15 +32,17 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
     let mut checks: Vec<Map<String, Value>> = Vec::from_iter(fields.take("Check")?);
     checks.append(&mut fields.take("Checks")?.unwrap_or_default());
     checks.retain(|check| !check.values().all(is_unset));
+
+    // As in Consul, the default IDs are numbered only if there are several checks.
     let is_numbered = checks.len() > 1;
-    let checks = checks.into_iter().zip(1_usize..).map(|(check, number)| {
-        let id =
+    let parsed_checks = checks.into_iter().zip(1_usize..).map(|(check, number)| {
+        let default_id =
             if is_numbered { format!("service:{id}:{number}") } else { format!("service:{id}") };
-        parse_check(Fields(check), id, &service)
+        parse_check(Fields(check), default_id, &service)
     });
 
     let instance = InstanceSpec {
-        checks: checks.collect::<Result<_, _>>()?,
+        checks: parsed_checks.collect::<Result<_, _>>()?,
         address: fields.take("Address")?.unwrap_or_default(),
         port: fields.take("Port")?.unwrap_or_default(),
         tags: fields.take("Tags")?.unwrap_or_default(),
@@ -49,6 +51,7 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
         service,
     };
 
+    // Weights are not implemented, so accept only the defaults.
     fields.allow("Weights", &json!({ "Passing": 1, "Warning": 1 }));
     fields.refuse_rest()?;
     Ok(instance)
@@ -68,7 +71,8 @@ pub(super) fn checked_service(body: &[u8]) -> Option<String> {
 fn parse_check(mut fields: Fields, id: String, service: &str) -> Result<InstanceCheck, Failure> {
     let ttl_ms = fields.take_millis("TTL")?;
     let interval_ms = fields.take_millis("Interval")?;
-    let targets = (fields.take("HTTP")?, fields.take("TCP")?);
+    let http = fields.take("HTTP")?;
+    let tcp = fields.take("TCP")?;
     let check = InstanceCheck {
         id: fields.take("CheckID")?.unwrap_or(id),
         name: fields.take("Name")?.unwrap_or_else(|| format!("Service '{service}' check")),
@@ -85,10 +89,12 @@ fn parse_check(mut fields: Fields, id: String, service: &str) -> Result<Instance
     fields.refuse_rest()?;
 
     // A duration of 0 is unset.
-    let (kind, target, period_ms) = match (targets, ttl_ms, interval_ms) {
-        ((None, None), 1.., 0) => ("ttl", String::new(), ttl_ms),
-        ((Some(url), None), 0, 1..) => ("http", url, interval_ms),
-        ((None, Some(addr)), 0, 1..) => ("tcp", addr, interval_ms),
+    let is_ttl = ttl_ms > 0 && interval_ms == 0;
+    let is_polled = interval_ms > 0 && ttl_ms == 0;
+    let (kind, target, period_ms) = match (http, tcp) {
+        (None, None) if is_ttl => ("ttl", String::new(), ttl_ms),
+        (Some(url), None) if is_polled => ("http", url, interval_ms),
+        (None, Some(addr)) if is_polled => ("tcp", addr, interval_ms),
         _ => {
             let message = "Invalid check: expected either a TTL, or HTTP or TCP with an Interval";
             return Err(Failure::invalid(message));

@@ -51,12 +51,9 @@ struct Listing {
 
 pub(super) async fn read(request: ApiRequest, path: String) -> Result<Response, Failure> {
     let secret = KvClient::new(request.channel).inspect(v1::KvPath { path }).await?.into_inner();
+    let versions = secret.versions.iter();
     let metadata = Metadata {
-        versions: secret
-            .versions
-            .iter()
-            .map(|version| (version.number, VersionState::of(version)))
-            .collect(),
+        versions: versions.map(|version| (version.number, VersionState::of(version))).collect(),
         current_version: secret.current,
         oldest_version: secret.oldest,
         created_time: times::timestamp(secret.created_at),
@@ -90,15 +87,16 @@ pub(super) async fn write(mut request: ApiRequest, path: String) -> Result<Respo
 /// Lists a folder. Most clients do not page, so a listing is refused rather than truncated.
 pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Response, Failure> {
     let start: String = request.query.take_or_default("after")?;
+    // A limit that is not positive means no limit.
     let limit = request.query.take("limit")?.filter(|limit| *limit > 0);
-    let mut limit = limit.map_or(u32::MAX, clamp);
+    let mut remaining = limit.map_or(u32::MAX, clamp);
 
     let mut client = KvClient::new(request.channel);
     let mut keys = Vec::new();
     let mut bytes = 0;
-    while limit > 0 {
+    while remaining > 0 {
         let after = keys.last().unwrap_or(&start).clone();
-        let call = v1::KvListRequest { folder: folder.to_owned(), after, limit };
+        let call = v1::KvListRequest { folder: folder.to_owned(), after, limit: remaining };
         let page = client.list(call).await?.into_inner();
 
         bytes += page.keys.iter().map(String::len).sum::<usize>();
@@ -109,7 +107,7 @@ pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Respon
         }
 
         let count = saturate::<u32>(page.keys.len());
-        limit = if page.has_more { limit.saturating_sub(count) } else { 0 };
+        remaining = if page.has_more { remaining.saturating_sub(count) } else { 0 };
         keys.extend(page.keys);
     }
 

@@ -57,7 +57,8 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
     }
 
     let outcome = client.revoke(v1::RevokeCertRequest { serial, ..Default::default() }).await;
-    let secs = match (outcome, client.inspect(lookup).await?.get_ref().revoked_at) {
+    let revoked_at = client.inspect(lookup).await?.get_ref().revoked_at;
+    let secs = match (outcome, revoked_at) {
         // Revoking twice is not an error in Vault.
         (Err(status), Some(secs)) if status.code() == Code::InvalidArgument => secs,
         (Err(status), _) => return Err(status.into()),
