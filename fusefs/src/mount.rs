@@ -156,11 +156,8 @@ pub(crate) fn remount_and_clone(tree: &OwnedFd) -> io::Result<OwnedFd> {
         attach(tree, "/")?;
         rustix::process::fchdir(tree)?;
         let restrictions = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-        rustix::mount::mount_remount(
-            ".",
-            MountFlags::BIND | MountFlags::RDONLY | restrictions,
-            c"",
-        )?;
+        let flags = MountFlags::BIND | MountFlags::RDONLY | restrictions;
+        rustix::mount::mount_remount(".", flags, c"")?;
         clone_attached(tree)
     })
 }

@@ -33,11 +33,8 @@ impl Opener {
     /// Starts the thread. `namespace` is the one in which `root` is [anchored](mount::anchor).
     pub(crate) fn start(root: &OwnedFd, namespace: &OwnedFd) -> io::Result<Self> {
         let (ours, theirs) = mount::socket_pair()?;
-        spawn_with_own_fds(
-            "fusefs-subtrees",
-            [root.try_clone()?, namespace.try_clone()?, theirs],
-            serve,
-        )?;
+        let fds = [root.try_clone()?, namespace.try_clone()?, theirs];
+        spawn_with_own_fds("fusefs-subtrees", fds, serve)?;
         Ok(Self(Mutex::new(ours)))
     }
 

@@ -104,10 +104,8 @@ impl Server {
     /// Translates the kernel's node ID to the ID that the tree uses. They differ only for the root
     /// of a superblock that serves a single subtree.
     fn node(&self, ino: INodeNo) -> Ino {
-        let top = self
-            .single_subtree
-            .filter(|_| ino.0 == ROOT.0)
-            .and_then(|id| self.gate.tree().top_directory(id));
+        let subtree = if ino.0 == ROOT.0 { self.single_subtree } else { None };
+        let top = subtree.and_then(|id| self.gate.tree().top_directory(id));
         top.unwrap_or(Ino(ino.0))
     }
 
@@ -192,12 +190,10 @@ impl Filesystem for Server {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match self.find(request, self.node(parent), name) {
-            Ok(entry) => reply.entry_with_ttls(
-                &CACHE_TTL,
-                &self.entry_ttl(&entry),
-                &attr(&entry.attributes),
-                GENERATION,
-            ),
+            Ok(entry) => {
+                let entry_ttl = self.entry_ttl(&entry);
+                reply.entry_with_ttls(&CACHE_TTL, &entry_ttl, &attr(&entry.attributes), GENERATION);
+            }
             // The kernel does not cache a plain error, so a name that is added later is visible
             // immediately.
             Err(error) => reply.error(errno(error)),

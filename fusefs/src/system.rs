@@ -348,12 +348,9 @@ struct ServerParts {
 impl ServerParts {
     fn new(tree: Tree, options: &Options) -> Self {
         let invalidations = Arc::<InvalidationQueue>::default();
+        let gate = Gate::new(tree, Arc::clone(&options.observer), Arc::clone(&invalidations));
         Self {
-            gate: Arc::new(Gate::new(
-                tree,
-                Arc::clone(&options.observer),
-                Arc::clone(&invalidations),
-            )),
+            gate: Arc::new(gate),
             invalidations,
             handshake: Arc::default(),
             watches: Arc::default(),

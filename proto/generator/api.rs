@@ -81,6 +81,8 @@ pub(crate) fn generate_fakes(services: &[Service]) -> String {
     services.iter().filter(|service| is_for_users(service)).map(generate_fake).collect()
 }
 
+/// Generates a trait whose methods all have defaults, so that a fake implements only the calls that
+/// it needs, and the adapter from that trait to the service's own.
 fn generate_fake(service: &Service) -> String {
     let mut defaults = Vec::new();
     let mut forwards = Vec::new();

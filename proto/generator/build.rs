@@ -116,6 +116,8 @@ fn generate_shapes(set: &FileDescriptorSet) -> String {
         for message in &file.message_type {
             let name = format!(".{}.{}", file.package(), message.name());
             let path = rust_path(&name);
+
+            // Protobuf describes the entries of each map as a nested message.
             let maps = message.nested_type.iter().map(|entry| {
                 let fields: Vec<Field> = fields!(entry).collect();
                 (format!("{name}.{}", entry.name()), generate_map_shape(&fields))

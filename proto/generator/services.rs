@@ -16,6 +16,7 @@ impl ServiceGenerator for Services {
     }
 }
 
+/// Generates the module that holds a service's client.
 fn generate_client(service: &Service) -> String {
     let name = &service.name;
     let module = snake_case(name);
@@ -69,6 +70,7 @@ fn generate_client_method(service: &Service, method: &Method) -> String {
     )
 }
 
+/// Generates the module that holds a service's trait, and the routes from paths to its methods.
 fn generate_server(service: &Service) -> String {
     let name = &service.name;
     let module = snake_case(name);

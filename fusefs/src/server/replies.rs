@@ -26,6 +26,7 @@ fn time(ns: i64) -> SystemTime {
     time.unwrap_or(UNIX_EPOCH)
 }
 
+/// Converts a node's attributes to the form that the kernel expects.
 pub(super) fn attr(attributes: &Attributes) -> FileAttr {
     let modified = time(attributes.modified_ns);
     let (kind, nlink) = if attributes.is_directory {

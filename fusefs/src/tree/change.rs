@@ -116,14 +116,11 @@ impl Tree {
         subtree.changes = subtree.changes.saturating_add(1);
         subtree.summary.take();
 
-        let is_target =
-            |leaf: &Leaf| leaf.identity.object == object && leaf.identity.version == version;
-        let revoked: BTreeSet<Ino> = subtree
-            .leaves
-            .iter()
-            .filter(|ino| self.leaves.get(ino).is_some_and(is_target))
-            .copied()
-            .collect();
+        let mut revoked = subtree.leaves.clone();
+        revoked.retain(|ino| {
+            let identity = self.leaves.get(ino).map(|leaf| &leaf.identity);
+            identity.is_some_and(|leaf| leaf.object == object && leaf.version == version)
+        });
 
         // Open directories share their listings, so replace each one instead of changing it.
         for directory in self.directories.values_mut().filter(|directory| directory.subtree == id) {
@@ -248,6 +245,8 @@ impl Tree {
         }
 
         let listing = Arc::new(Listing::from_sorted(entries.into_iter()));
+
+        // Remove the subdirectories that no longer contain a file.
         let subdirs: BTreeSet<Ino> = listing.directories().collect();
         let removed = old_listing.directories().filter(|ino| !subdirs.contains(ino));
         changed.extend(self.remove_directories(removed));

@@ -69,6 +69,7 @@ async fn route(
         ("directory", "") if is_read => Ok(resource::directory(base)),
         ("new-nonce", "") if is_read => {
             let nonce = client.nonce(v1::AcmeNonceRequest {}).await?.into_inner().nonce;
+            // RFC 8555, section 7.2, prescribes these statuses.
             let status =
                 if method == Method::HEAD { StatusCode::OK } else { StatusCode::NO_CONTENT };
             Ok((status, [(REPLAY_NONCE, nonce)]).into_response())

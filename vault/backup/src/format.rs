@@ -202,6 +202,7 @@ impl<R: Read> Reader<R> {
     /// it.
     pub fn read_record(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, FormatError> {
         let offset = self.bytes;
+        // Copy the digest first, because the end part does not cover itself.
         let digest = self.digest.clone();
         let (kind, bytes) = self.read_part()?;
         match kind {
@@ -210,8 +211,8 @@ impl<R: Read> Reader<R> {
                 Ok(Some(bytes))
             }
             END => {
-                // The end part holds the number of records, and the size and digest of all that
-                // precedes it.
+                // The end part holds the number of records and the size of all that precedes it, in
+                // eight bytes each, followed by the digest of those preceding bytes.
                 let is_valid = bytes.len() == END_BYTES
                     && u64::from_le_bytes(array(&bytes, 0)) == self.records
                     && u64::from_le_bytes(array(&bytes, 8)) == offset

@@ -72,8 +72,9 @@ impl Proxy {
             return Ok(None);
         }
 
-        let parsed = Matcher::builder().https(setting).build_lossy().intercept(&target);
-        let parsed = parsed.ok_or(ProxyError::Setting)?;
+        // The matcher also serves as the parser of the setting.
+        let matcher = Matcher::builder().https(setting).build_lossy();
+        let parsed = matcher.intercept(&target).ok_or(ProxyError::Setting)?;
         let uri = parsed.uri();
         let authorization = parsed.basic_auth().cloned();
 
@@ -93,7 +94,8 @@ impl Proxy {
         (&self.host, self.port)
     }
 
-    /// Turns a new connection to the proxy into one to a host.
+    /// Asks the proxy, with a CONNECT request, to relay a new connection to `host`. Returns that
+    /// connection once it is ready for the TLS handshake.
     pub async fn tunnel<S>(
         &self,
         connecting: impl Future<Output = io::Result<S>>,
@@ -127,7 +129,7 @@ impl Proxy {
                 // A TLS server sends nothing before the client's hello.
                 if parts.read_buf.is_empty() { Ok(parts.io.into_inner()) } else { Err(invalid()) }
             }
-            // tinyproxy responds to a wrong password with the second status.
+            // tinyproxy responds to a wrong password with 401 instead of 407.
             StatusCode::PROXY_AUTHENTICATION_REQUIRED | StatusCode::UNAUTHORIZED => {
                 Err(ProxyError::Unauthorized(self.to_string()))
             }

@@ -96,7 +96,8 @@ impl UnixClient {
         self.open_with(method, path, body, None).await
     }
 
-    /// Like `open`, with an optional extra header.
+    /// Like `open`, with an optional extra header, given as its name and value. A status other than
+    /// 2xx is an error, which carries the server's message.
     pub async fn open_with(
         &self,
         method: Method,

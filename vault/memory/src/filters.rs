@@ -94,11 +94,8 @@ fn port_filter(ports: &[u16]) -> Vec<Instruction> {
     let read_port = instruction(0x61, (2, 1), PORT_OFFSET, 0);
     let skip_unless = |port: u16| instruction(0x55, (2, 0), 1, port.to_be().into());
     let checks = ports.iter().flat_map(|port| [skip_unless(*port), set_verdict(false)]);
-    [set_verdict(true), read_port]
-        .into_iter()
-        .chain(checks)
-        .chain([instruction(0x95, (0, 0), 0, 0)])
-        .collect()
+    let exit = instruction(0x95, (0, 0), 0, 0);
+    [set_verdict(true), read_port].into_iter().chain(checks).chain([exit]).collect()
 }
 
 fn load(program: &[Instruction], hook: u32) -> io::Result<OwnedFd> {

@@ -24,39 +24,37 @@ pub struct Hardening {
 /// Disables core dumps, makes the process non-dumpable (which blocks ptrace and `/proc/PID/mem` for
 /// the same user), and checks whether memory can be locked.
 pub fn harden() -> Hardening {
+    let mut shortfalls = Vec::new();
+
     let zero_limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer refers to a local value that outlives the call.
-    let return_code = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const zero_limit) };
-    let core_dumps = Shortfall {
-        problem: "core dumps could not be turned off",
-        hint: "start the daemon with a core limit of 0",
-        source: os_error(return_code),
-    };
+    if unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const zero_limit) } != 0 {
+        shortfalls.push(Shortfall {
+            problem: "core dumps could not be turned off",
+            hint: "start the daemon with a core limit of 0",
+            source: io::Error::last_os_error(),
+        });
+    }
 
     // SAFETY: the call takes no pointers.
-    let dumpable = unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
-    let dumpable = Shortfall {
-        problem: "other processes of the same user can read this process's memory",
-        hint: "run the daemon as a dedicated user",
-        source: os_error(dumpable),
-    };
+    if unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) } != 0 {
+        shortfalls.push(Shortfall {
+            problem: "other processes of the same user can read this process's memory",
+            hint: "run the daemon as a dedicated user",
+            source: io::Error::last_os_error(),
+        });
+    }
 
-    let is_locked = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
-    let lock = Shortfall {
-        problem: "memory cannot be locked, so keys might be swapped",
-        hint: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
-        source: if is_locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
-    };
+    let can_lock = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
+    if !can_lock {
+        shortfalls.push(Shortfall {
+            problem: "memory cannot be locked, so keys might be swapped",
+            hint: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
+            source: io::ErrorKind::PermissionDenied.into(),
+        });
+    }
 
-    // A step that succeeded has the error code 0.
-    let steps = [core_dumps, dumpable, lock].into_iter();
-    let failed = steps.filter(|step| step.source.raw_os_error() != Some(0));
-    Hardening { shortfalls: failed.collect() }
-}
-
-/// Converts a return code to an error. Success becomes OS error 0.
-fn os_error(code: libc::c_int) -> io::Error {
-    if code == 0 { io::Error::from_raw_os_error(0) } else { io::Error::last_os_error() }
+    Hardening { shortfalls }
 }
 
 #[cfg(test)]

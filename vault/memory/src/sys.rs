@@ -68,6 +68,7 @@ pub fn spawn_with_own_fds<const N: usize>(
     thread::Builder::new().name(name.to_owned()).spawn(run)?;
     result_receiver.recv().map_err(io::Error::other)??;
 
+    // Close the originals, now that the thread has its own copies.
     for fd in raw_fds {
         // SAFETY: the thread owns the copies in its own table, so nothing owns the ones in this
         // table.

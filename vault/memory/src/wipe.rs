@@ -40,6 +40,7 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
     // SAFETY: this range is the remainder of the block.
     unsafe { libc::explicit_bzero(end.cast(), size - tail) };
 
+    // Of the whole pages, wipe only those that `mincore` reports as resident in its lowest bit.
     let mut residency = [0_u8; MINCORE_PAGES];
     for first in (0..pages).step_by(MINCORE_PAGES) {
         let count = MINCORE_PAGES.min(pages - first);

@@ -132,6 +132,7 @@ pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
     }
 
     let mode = metadata.permissions().mode() & 0o7777;
+    // Neither the group nor others may have any access.
     if mode & 0o077 != 0 {
         return Err(StateDirError::OpenFile { path: path.to_owned(), mode });
     }
