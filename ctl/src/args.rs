@@ -49,7 +49,7 @@ use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
 use crate::host::{self, FlagValue, HostSelection, ReadConsistency};
 pub(crate) use access::{
-    AccessCommand, BindingArgs, EndArgs, GroupCommand, InviteArgs, PermissionArgs,
+    AccessCommand, BindingArgs, EndArgs, GrantArgs, GroupCommand, InviteArgs, PermissionArgs,
     UpdateIdentityArgs, trust,
 };
 pub(crate) use amount::{parse_bytes, parse_cpus, parse_ratio};
@@ -171,17 +171,7 @@ pub(crate) enum Command {
     #[command(
         after_help = "Exits with 2 if a problem is urgent (marked !!), and with 0 otherwise.\n\nExample:\n  coffer status"
     )]
-    Status {
-        /// Show the background controllers and their errors
-        #[arg(long)]
-        controllers: bool,
-        /// Also show Raft's terms and indexes
-        #[arg(long)]
-        verbose: bool,
-        /// Format output: 'json'
-        #[arg(long)]
-        format: Option<String>,
-    },
+    Status(StatusArgs),
     /// Check this machine for setup problems
     #[command(
         after_help = "Checks the kernel, FUSE, resource limits, swap, clock, disk, port and file permissions. No daemon is required; if one is running, its cluster's health is shown too. Some checks require root.\nExits with 1 if a check fails, and with 0 otherwise.\n\nExamples:\n  coffer doctor\n  coffer doctor --production --ignore audit-sink"
@@ -219,6 +209,41 @@ pub(crate) enum Command {
         #[command(flatten)]
         format: JsonArgs,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Show the background controllers and their errors
+    #[arg(long)]
+    pub(crate) controllers: bool,
+    /// Also show Raft's terms and indexes
+    #[arg(long)]
+    pub(crate) verbose: bool,
+    /// Format output: 'json'
+    #[arg(long)]
+    pub(crate) format: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LeaveArgs {
+    /// Leave even if this node is a manager
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    /// Do not ask, even if containers or units use this node's volumes
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UnlockKeyArgs {
+    /// Only display the key
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Rotate the key. Only managers that were offline still use the old one
+    #[arg(long)]
+    pub(crate) rotate: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
 }
 
 /// The `--format` flag of commands that print either text or JSON.
@@ -264,14 +289,7 @@ pub(crate) enum ClusterCommand {
     #[command(
         after_help = "Stops this node's tasks, empties its volumes (after asking, if they are in use) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine), restarts.json (the containers and units that used them), serve-volumes (if the volume driver is on) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer cluster leave --force"
     )]
-    Leave {
-        /// Leave even if this node is a manager
-        #[arg(short, long)]
-        force: bool,
-        /// Do not ask, even if containers or units use this node's volumes
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Leave(LeaveArgs),
     /// Update cluster-wide settings
     #[command(arg_required_else_help = true)]
     #[command(after_help = "Examples:\n  coffer cluster update --autolock=true\n  \
@@ -296,16 +314,7 @@ pub(crate) enum ClusterCommand {
     Time(TimeArgs),
     /// Show the unlock key, and activate it if it is pending
     #[command(after_help = "Example:\n  coffer cluster unlock-key --rotate")]
-    UnlockKey {
-        /// Only display the key
-        #[arg(short, long)]
-        quiet: bool,
-        /// Rotate the key. Only managers that were offline still use the old one
-        #[arg(long)]
-        rotate: bool,
-        #[command(flatten)]
-        format: JsonArgs,
-    },
+    UnlockKey(UnlockKeyArgs),
     /// Unlock this manager
     #[command(
         after_help = "Prompts for the unlock key, or reads it from standard input.\n\nExample:\n  coffer cluster unlock"

@@ -58,8 +58,11 @@ use crate::out;
 
 /// Runs a command to completion.
 pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(), Failure> {
+    // Resolve the host lazily: that can fail, and some commands do not need it.
     let is_local = is_local_only(&command);
     let host = || if is_local { selection.local_host() } else { selection.host() };
+
+    // The larger futures are boxed, because this one is as large as the largest that it contains.
     match command {
         Command::Cluster(command) => cluster_command(&host()?, Dialect::Coffer, command).await,
         Command::Swarm(command) => cluster_command(&host()?, Dialect::Docker, command).await,
@@ -87,9 +90,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Cert(command) => Box::pin(cert::run(&host()?, command)).await,
         Command::Import(command) => Box::pin(import::run(selection, command)).await,
         Command::Node(command) => node::run(&host()?, command).await,
-        Command::Status { controllers, verbose, format } => {
-            status::show(&host()?, format.as_deref(), controllers, verbose).await
-        }
+        Command::Status(args) => status::show(&host()?, &args).await,
         Command::Service(command) => Box::pin(service_command(&host()?, command)).await,
         Command::Stack(command) => Box::pin(stack::run(&host()?, command)).await,
         Command::Volume(command) => Box::pin(volume::run(&host()?, command)).await,
@@ -128,8 +129,8 @@ fn is_local_only(command: &Command) -> bool {
     use ClusterCommand::{Init, Join, Leave, Unlock};
     matches!(
         command,
-        Command::Cluster(Init { .. } | Join(_) | Leave { .. } | Unlock)
-            | Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock)
+        Command::Cluster(Init(_) | Join(_) | Leave(_) | Unlock)
+            | Command::Swarm(Init(_) | Join(_) | Leave(_) | Unlock)
             | Command::Backup(_)
             | Command::Volume(VolumeCommand::SetupDocker(_))
     )
@@ -147,6 +148,7 @@ async fn login_command(selection: &HostSelection, command: LoginCommand) -> Resu
     }
 }
 
+/// Runs a subcommand of `cluster`, or of its alias `swarm`, whose messages use Docker's words.
 async fn cluster_command(
     host: &Host,
     dialect: Dialect,
@@ -158,18 +160,13 @@ async fn cluster_command(
         }
         ClusterCommand::Init(args) => Box::pin(cluster::init(host, dialect, *args)).await,
         ClusterCommand::Join(args) => cluster::join(host, dialect, args).await,
-        ClusterCommand::Leave { force, yes } => cluster::leave(host, dialect, force, yes).await,
+        ClusterCommand::Leave(args) => cluster::leave(host, dialect, args).await,
         ClusterCommand::JoinToken(JoinTokenArgs { command: Some(command), .. }) => {
             token::run(host, command).await
         }
-        ClusterCommand::JoinToken(JoinTokenArgs { quiet, rotate, role, format, .. }) => {
-            cluster::join_token(host, dialect, &role.unwrap_or_default(), rotate, quiet, format)
-                .await
-        }
+        ClusterCommand::JoinToken(args) => cluster::join_token(host, dialect, args).await,
         ClusterCommand::Update(args) => cluster::update(host, dialect, args).await,
-        ClusterCommand::UnlockKey { quiet, rotate, format } => {
-            lock::unlock_key(host, dialect, rotate, quiet, format).await
-        }
+        ClusterCommand::UnlockKey(args) => lock::unlock_key(host, dialect, &args).await,
         ClusterCommand::Api { ca, format } => api_port::show(host, ca, format).await,
         ClusterCommand::Time(args) => time::run(host, args).await,
         ClusterCommand::Unlock => lock::unlock(host).await,
@@ -192,21 +189,12 @@ async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Fai
             service::list(&host.with_consistency(consistency), &list, &filter).await
         }
         ServiceCommand::Ps { list, read: consistency, references } => {
-            tasks::list(
-                &host.with_consistency(consistency),
-                &list,
-                TaskScope::Services(&references),
-            )
-            .await
+            let host = host.with_consistency(consistency);
+            tasks::list(&host, &list, TaskScope::Services(&references)).await
         }
         ServiceCommand::Inspect { pretty, format, read: consistency, references } => {
-            service::inspect(
-                &host.with_consistency(consistency),
-                pretty,
-                format.as_deref(),
-                &references,
-            )
-            .await
+            let host = host.with_consistency(consistency);
+            service::inspect(&host, pretty, format.as_deref(), &references).await
         }
         ServiceCommand::Rm { kill: false, references } => service::remove(host, &references).await,
         ServiceCommand::Rm { kill: true, references } => {

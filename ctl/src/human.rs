@@ -8,9 +8,14 @@ const DAYS_PER_WEEK: u64 = 7;
 const DAYS_PER_MONTH: u64 = 30;
 const DAYS_PER_YEAR: u64 = 365;
 
+/// Converts nanoseconds to whole seconds. A negative value becomes 0.
+pub(crate) fn whole_secs(ns: i64) -> u64 {
+    u64::try_from(ns / NS_PER_SEC).unwrap_or(0)
+}
+
 /// Formats an approximate duration, such as `About a minute` or `3 days`.
 pub(crate) fn duration(ns: i64) -> String {
-    let secs = u64::try_from(ns / NS_PER_SEC).unwrap_or(0);
+    let secs = whole_secs(ns);
     let minutes = secs / 60;
     // Hours are rounded; all other units are truncated.
     let hours = (secs + 1_800) / 3_600;

@@ -38,6 +38,20 @@ impl LineFormat {
     }
 }
 
+/// The error for a `--format` that is not available.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown format {0}: only 'json' is supported")]
+pub(crate) struct UnknownFormat(pub(crate) String);
+
+/// Parses the `--format` of a report that is either a table or JSON.
+pub(crate) fn is_json_format(format: Option<&str>) -> Result<bool, UnknownFormat> {
+    match format {
+        None | Some("" | "table") => Ok(false),
+        Some("json") => Ok(true),
+        Some(other) => Err(UnknownFormat(other.to_owned())),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -57,7 +57,7 @@ impl Session {
         let random = random::source();
         let key = KeyDocument::generate(&random).map_err(|_| GenerateError)?;
         let signing_key = SigningKey::parse(key.expose(), &random).map_err(|_| GenerateError)?;
-        let now_secs = u64::try_from(clock::now_ns() / human::NS_PER_SEC).unwrap_or(0);
+        let now_secs = human::whole_secs(clock::now_ns());
         let pem =
             IssueParams { now_secs, serial: random::bytes() }.issue_session(&signing_key).ok();
         let certificate = pem.and_then(|pem| pem_to_der(&pem).ok()?.pop()).ok_or(GenerateError)?;

@@ -59,18 +59,7 @@ pub(crate) enum AccessCommand {
     #[command(
         after_help = "You can grant only permissions that you hold, and only for as long as you hold them.\n\nExamples:\n  coffer access grant alice reader 'shop-*'\n  coffer access grant shop-team developer 'shop-*'\n  coffer access grant bob reader prod-db --for 1h"
     )]
-    Grant {
-        #[command(flatten)]
-        binding: BindingArgs,
-        #[command(flatten)]
-        end: EndArgs,
-        /// Show what the grant would cover without applying it
-        #[arg(long)]
-        dry_run: bool,
-        /// Do not ask for confirmation when granting a role on '*'
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Grant(GrantArgs),
     /// Revoke a role from an identity or group
     #[command(
         after_help = "Takes effect immediately, even for users who are logged in.\n\nExample:\n  coffer access revoke alice reader 'shop-*'"
@@ -207,6 +196,20 @@ pub(crate) struct InviteArgs {
     /// Name of the person's identity in this cluster
     #[arg(value_name = "NAME", value_parser = IdentityName::parse)]
     pub(crate) name: IdentityName,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct GrantArgs {
+    #[command(flatten)]
+    pub(crate) binding: BindingArgs,
+    #[command(flatten)]
+    pub(crate) end: EndArgs,
+    /// Show what the grant would cover without applying it
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation when granting a role on '*'
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -43,10 +43,9 @@ impl Client {
         &self,
         (verb, kind, name): (Verb, Kind, &str),
     ) -> Result<v1::WhoResponse, CallError> {
-        let verb = verb.to_string();
-        let kind = kind.to_string();
-        let name = name.to_owned();
-        self.call(api::access::WHO, v1::WhoRequest { verb, kind, name }).await
+        let request =
+            v1::WhoRequest { verb: verb.to_string(), kind: kind.to_string(), name: name.into() };
+        self.call(api::access::WHO, request).await
     }
 
     /// Lists all identities and groups that the caller can see.
@@ -59,14 +58,19 @@ impl Client {
         all_pages("identities", fetch_page).await
     }
 
-    /// Creates a binding. A dry run performs the same checks but changes nothing.
-    pub(crate) async fn grant(
+    /// Checks a binding and returns what it would cover, without creating it.
+    pub(crate) async fn preview_grant(
         &self,
         binding: &Binding,
-        dry_run: bool,
     ) -> Result<GrantResponse, CallError> {
-        let request = v1::GrantRequest { binding: Some(binding.clone()), dry_run };
+        let request = v1::GrantRequest { binding: Some(binding.clone()), dry_run: true };
         self.call(api::access::GRANT, request).await
+    }
+
+    pub(crate) async fn set_suspended(&self, name: &str, suspended: bool) -> Result<(), CallError> {
+        let name = name.to_owned();
+        let change = IdentityChange { name, suspended: Some(suspended), ..Default::default() };
+        self.call(api::access::UPDATE_IDENTITY, change).await.map(drop)
     }
 
     /// Creates an invitation and returns its login line and expiry.

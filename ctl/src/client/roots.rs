@@ -10,6 +10,7 @@ use crate::limits::ROLE_CHANGE_DEADLINE;
 use crate::plaintext::Plaintext;
 
 /// The parameters of a root CA rotation.
+#[derive(Default)]
 pub(crate) struct RootRotationOptions {
     /// The new root certificate in PEM format, or empty to have the managers generate one.
     pub(crate) certificate: String,

@@ -14,12 +14,12 @@ pub(crate) mod whoami;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 
-use coffer_core::access::{Kind, Names, Verb};
+use coffer_core::access::{IdentityName, Kind, Names, Verb};
 use coffer_proto::{api, v1};
 
-use crate::args::EndArgs;
 use crate::args::{
-    AccessCommand, BindingArgs, GroupCommand, InviteArgs, PolicyCommand, UpdateIdentityArgs,
+    AccessCommand, BindingArgs, EndArgs, GrantArgs, GroupCommand, InviteArgs, PolicyCommand,
+    UpdateIdentityArgs,
 };
 use crate::client::{
     self, Binding, CallError, Client, GrantResponse, IdentityChange, RejectionKind,
@@ -29,6 +29,11 @@ use crate::commands::{exposure, for_each};
 use crate::exit::Failure;
 use crate::host::{Host, HostSelection};
 use crate::{exit, human, out};
+
+/// The `until` of a binding that never expires.
+const NO_EXPIRY: i64 = 0;
+
+const LOOPBACK_HINT: &str = "This address is reachable only from this machine. To accept remote logins:\n    coffer cluster update --api-addr 0.0.0.0:2376";
 
 /// A client-side error from an access command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,29 +51,23 @@ pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Re
     // `access test` needs no daemon, so it works in any context.
     let is_offline = matches!(command, AccessCommand::Policy(PolicyCommand::Test { .. }));
     let host = &if is_offline { selection.socket()? } else { selection.host()? };
+
     match command {
         AccessCommand::Request(command) => Box::pin(requests::run(host, command)).await,
         AccessCommand::Policy(command) => Box::pin(policy::run(host, command)).await,
         AccessCommand::Invite(args) => invite(host, args).await,
         AccessCommand::Trust(command) => Box::pin(trust::run(host, command)).await,
-        AccessCommand::Grant { binding, end, dry_run, yes } => {
-            let until = resolve_expiry(host, end).await?.unwrap_or(0);
-            let needs_confirmation = binding.names.is_all() && !yes && io::stdin().is_terminal();
-            grant(host, &binding_from_args(&binding, until), dry_run, needs_confirmation).await
-        }
+        AccessCommand::Grant(args) => grant(host, args).await,
         AccessCommand::Revoke { binding, if_exists } => revoke(host, &binding, if_exists).await,
         AccessCommand::Ls(args) => list::list(host, &args).await,
         AccessCommand::Inspect { format, names } => {
             list::inspect(host, format.as_deref(), &names).await
         }
         AccessCommand::Who { permission, list } => list::who(host, &permission, &list).await,
-        AccessCommand::Suspend { names } => suspend(host, &names, true).await,
-        AccessCommand::Resume { names, yes } => {
-            exposure::confirm_resumption(host, &names, yes).await?;
-            suspend(host, &names, false).await
-        }
+        AccessCommand::Suspend { names } => suspend(host, &names).await,
+        AccessCommand::Resume { names, yes } => resume(host, &names, yes).await,
         AccessCommand::Update(args) => update(host, args).await,
-        AccessCommand::Group(command) => group(host, command).await,
+        AccessCommand::Group(command) => update_group(host, command).await,
         AccessCommand::Rm { names } => remove(host, &names).await,
         AccessCommand::Roles(format) => Ok(roles::show(format)?),
         AccessCommand::LoginLine { addr, rotate, yes } => {
@@ -89,18 +88,13 @@ async fn resolve_expiry(host: &Host, end: EndArgs) -> Result<Option<i64>, Failur
     Ok(end.resolve(now_ns))
 }
 
+/// Invites a person, optionally with a role, and prints the login line to send them.
 async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let InviteArgs { role, names, end, addr, yes, quiet, format, name } = args;
-    let needs_confirmation =
-        names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
-    let until = resolve_expiry(host, end).await?.unwrap_or(0);
+    let until = resolve_expiry(host, end).await?.unwrap_or(NO_EXPIRY);
+    let should_ask = names.as_ref().is_some_and(|names| needs_confirmation(names, yes));
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
-    let permissions = match &binding {
-        Some(binding) => format!("{name} is {}.", display::format_binding(binding)),
-        None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
-    };
-
-    if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
+    if should_ask && let Some(binding) = &binding {
         confirm_all_names(host, binding)?;
     }
 
@@ -117,64 +111,85 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
         return Ok(out::line(line)?);
     }
 
+    print_invitation(&name, &line, expires_at, binding.as_ref())?;
+    if let Some(binding) = &binding {
+        out::line(match_summary(&client.preview_grant(binding).await?))?;
+    }
+    Ok(())
+}
+
+fn print_invitation(
+    name: &IdentityName,
+    line: &str,
+    expires_at: i64,
+    binding: Option<&Binding>,
+) -> io::Result<()> {
+    let permissions = match binding {
+        Some(binding) => format!("{name} is {}.", display::format_binding(binding)),
+        None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
+    };
     out::line(format_args!(
         "Send {name} this command to run on a machine that has coffer and an SSH key:\n\n    coffer login {line}\n\nIt works once and expires at {}.\nSend it privately: the first person to run it becomes {name}.\n{permissions}",
         human::rfc3339_seconds(expires_at)
     ))?;
-    if ["coffer://127.", "coffer://[::1]"].iter().any(|loopback| line.starts_with(loopback)) {
-        out::line(
-            "This address is reachable only from this machine. To accept remote logins:\n    coffer cluster update --api-addr 0.0.0.0:2376",
-        )?;
-    }
 
-    let Some(binding) = binding else { return Ok(()) };
-    Ok(out::line(match_summary(&client.grant(&binding, true).await?))?)
+    let is_loopback = line.starts_with("coffer://127.") || line.starts_with("coffer://[::1]");
+    if is_loopback {
+        out::line(LOOPBACK_HINT)?;
+    }
+    Ok(())
+}
+
+/// Returns whether to ask before granting a role on `names`. Scripts are never asked.
+fn needs_confirmation(names: &Names, yes: bool) -> bool {
+    names.is_all() && !yes && io::stdin().is_terminal()
 }
 
 fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
     let identity = &binding.identity;
     let description = display::format_binding(binding);
     let question = format!("Make {identity} {description}? This covers every name.");
-    confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
+    confirm::is_confirmed(host, &question).ok_or(AccessError::Cancelled)
 }
 
 /// Prints which identities and objects a binding would cover, and then creates the binding.
-async fn grant(
-    host: &Host,
-    binding: &Binding,
-    dry_run: bool,
-    needs_confirmation: bool,
-) -> Result<(), Failure> {
+async fn grant(host: &Host, args: GrantArgs) -> Result<(), Failure> {
+    let until = resolve_expiry(host, args.end).await?.unwrap_or(NO_EXPIRY);
+    let binding = binding_from_args(&args.binding, until);
+
     let mut client = Client::connect(host).await?;
-    let reach = client.grant(binding, true).await?;
-    let people = count(reach.identities, "identity", "identities");
-    out::progress(format_args!("This applies to {people}. {}", match_summary(&reach)))?;
-
-    let identity = &binding.identity;
-    let description = display::format_binding(binding);
-    let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
-    if let Some(until) = reach.replaced_until.filter(is_later) {
-        let before = if until == 0 {
-            "had no expiry".to_owned()
-        } else {
-            format!("was valid until {}", display::expiry_cell(until))
-        };
-        out::progress(format_args!(
-            "This shortens {identity}'s existing binding, which {before}."
-        ))?;
-    }
-
-    if dry_run {
+    print_preview(&binding, &client.preview_grant(&binding).await?)?;
+    if args.dry_run {
         return Ok(out::line("This was a dry run: nothing was changed.")?);
     }
-    if needs_confirmation {
-        confirm_all_names(host, binding)?;
+
+    if needs_confirmation(&args.binding.names, args.yes) {
+        confirm_all_names(host, &binding)?;
         // Reconnect, since the connection may have closed during the prompt.
         client = Client::connect(host).await?;
     }
 
-    client.grant(binding, false).await?;
-    Ok(out::line(format_args!("{identity} is now {description}."))?)
+    let description = display::format_binding(&binding);
+    let request = v1::GrantRequest { binding: Some(binding), dry_run: false };
+    client.call(api::access::GRANT, request).await?;
+    Ok(out::line(format_args!("{} is now {description}.", args.binding.identity))?)
+}
+
+/// Prints what a binding covers, and warns if it replaces one that would have lasted longer.
+fn print_preview(binding: &Binding, preview: &GrantResponse) -> io::Result<()> {
+    let people = count(preview.identities, "identity", "identities");
+    out::progress(format_args!("This applies to {people}. {}", match_summary(preview)))?;
+
+    let before = match preview.replaced_until {
+        _ if binding.until == NO_EXPIRY => return Ok(()),
+        Some(NO_EXPIRY) => "had no expiry".to_owned(),
+        Some(until) if until > binding.until => {
+            format!("was valid until {}", display::expiry_cell(until))
+        }
+        _ => return Ok(()),
+    };
+    let identity = &binding.identity;
+    out::progress(format_args!("This shortens {identity}'s existing binding, which {before}."))
 }
 
 fn count(count: u64, singular: &str, plural: &str) -> String {
@@ -193,7 +208,7 @@ fn match_summary(response: &GrantResponse) -> String {
 /// Revokes a binding, and warns if another binding still covers the same names.
 async fn revoke(host: &Host, args: &BindingArgs, if_exists: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let binding = binding_from_args(args, 0);
+    let binding = binding_from_args(args, NO_EXPIRY);
     let identity = &args.identity;
     let role = display::format_binding(&binding);
 
@@ -201,11 +216,12 @@ async fn revoke(host: &Host, args: &BindingArgs, if_exists: bool) -> Result<(), 
     match client.call(api::access::REVOKE, request).await {
         Ok(_) => {
             out::line(format_args!("{identity} is no longer {role}."))?;
+            // With `--if-exists`, a script needs to know whether anything changed.
             if if_exists {
                 out::error_line(format_args!("Revoked: the binding of {identity} as {role}."));
             }
         }
-        // Other refusals are of this kind too, so make sure that the binding is gone.
+        // An invalid argument also counts as `NotFound`, so check that the binding is gone.
         Err(CallError::Refused { refusal: RejectionKind::NotFound, .. })
             if if_exists && !has_binding(&client, &binding).await? =>
         {
@@ -214,38 +230,41 @@ async fn revoke(host: &Host, args: &BindingArgs, if_exists: bool) -> Result<(), 
         Err(error) => return Err(error.into()),
     }
 
+    Ok(warn_about_remaining_access(&client, args).await?)
+}
+
+/// Says if the identity can still read, or else see, the secrets of a binding that was revoked.
+async fn warn_about_remaining_access(client: &Client, args: &BindingArgs) -> io::Result<()> {
+    let identity = &args.identity;
     for verb in [Verb::Read, Verb::See] {
         // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
         let result = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(identity)).await;
         let Some(remaining) = result.ok().and_then(|response| response.binding) else { continue };
         let description = display::format_binding(&remaining);
         let holder = &remaining.identity;
-        return Ok(out::line(format_args!(
+        return out::line(format_args!(
             "{identity} can still {verb} these secrets, because {holder} is {description}."
-        ))?);
+        ));
     }
     Ok(())
 }
 
+/// Returns whether the binding exists, with any expiry.
 async fn has_binding(client: &Client, binding: &Binding) -> Result<bool, CallError> {
     let mut bindings =
         client.identities().await?.into_iter().flat_map(|identity| identity.bindings);
     Ok(bindings.any(|existing| Binding { until: binding.until, ..existing } == *binding))
 }
 
-async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), Failure> {
+async fn suspend(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let change = |name: &str| IdentityChange {
-        name: name.to_owned(),
-        suspended: Some(suspended),
-        ..IdentityChange::default()
-    };
-    let update = async |name: &str| client.call(api::access::UPDATE_IDENTITY, change(name)).await;
-    if suspended {
-        cut_off(&client, names, update).await
-    } else {
-        for_each::run_and_print(names, update).await
-    }
+    cut_off(&client, names, async |name| client.set_suspended(name, true).await).await
+}
+
+async fn resume(host: &Host, names: &[String], yes: bool) -> Result<(), Failure> {
+    exposure::confirm_resumption(host, names, yes).await?;
+    let client = Client::connect(host).await?;
+    for_each::run_and_print(names, async |name| client.set_suspended(name, false).await).await
 }
 
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
@@ -262,14 +281,8 @@ async fn cut_off<T>(
     names: &[String],
     change: impl AsyncFn(&str) -> Result<T, CallError>,
 ) -> Result<(), Failure> {
-    let mut errors = Vec::new();
-    let mut changed = Vec::new();
-    for name in names {
-        match change(name).await {
-            Ok(_) => changed.push(name),
-            Err(error) => errors.push(error),
-        }
-    }
+    let (changed, errors) =
+        for_each::find(names, async |name| change(name).await.map(|_| name.to_owned())).await;
     changed.iter().try_for_each(out::progress)?;
     for name in changed {
         exposure::summarize(client, &format!("identity:{name}")).await?;
@@ -290,24 +303,26 @@ async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
     Ok(out::line(args.name)?)
 }
 
-async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
-    let (group, add, remove) = match command {
-        GroupCommand::Add(args) => (args.group, args.members, Vec::new()),
-        GroupCommand::Rm(args) => (args.group, Vec::new(), args.members),
-    };
-
+/// Adds members to a group, or removes them.
+async fn update_group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    client.update_group(&group, &add, &remove).await?;
+    let group = match command {
+        GroupCommand::Add(args) => {
+            client.update_group(&args.group, &args.members, &[]).await?;
+            args.group
+        }
+        GroupCommand::Rm(args) => {
+            client.update_group(&args.group, &[], &args.members).await?;
+            return Ok(out::line(&args.group)?);
+        }
+    };
     out::line(&group)?;
 
-    // Warn if the group has no bindings. A mistyped group name silently creates a new group, and
-    // this helps the user notice.
-    let is_unbound = |identity: &client::Identity| {
-        identity.name == group.as_str() && identity.bindings.is_empty()
-    };
-    if !add.is_empty()
-        && client.identities().await.is_ok_and(|identities| identities.iter().any(is_unbound))
-    {
+    // A mistyped name silently creates a new group, so point out a group that has no bindings. The
+    // change has been made, so a failure to list them only costs this hint.
+    let identities = client.identities().await.unwrap_or_default();
+    let stored = identities.iter().find(|identity| identity.name == group.as_str());
+    if stored.is_some_and(|stored| stored.bindings.is_empty()) {
         out::line(format_args!(
             "This group has no roles yet. To grant one, run: coffer access grant {group} ROLE 'PREFIX-*'"
         ))?;

@@ -27,6 +27,22 @@ struct PortJson<'a> {
     managers: Vec<ManagerRow<'a>>,
 }
 
+impl<'a> PortJson<'a> {
+    fn of(port: &'a ApiPortResponse) -> Self {
+        Self {
+            addr: &port.addr,
+            names: &port.names,
+            cert: port.secrets.as_ref().map(|secrets| secrets.chain.as_str()),
+            key: port.secrets.as_ref().map(|secrets| secrets.key.as_str()),
+            consul_addr: &port.consul_addr,
+            dns_addr: &port.dns_addr,
+            load_balancers: &port.balancers,
+            min_tls: &port.min_tls,
+            managers: port.managers.iter().map(|manager| ManagerRow::of(manager, port)).collect(),
+        }
+    }
+}
+
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ManagerRow<'a> {
@@ -61,43 +77,29 @@ impl<'a> ManagerRow<'a> {
 pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let port = client.call(api::cluster::API_PORT, ApiPortRequest {}).await?;
-    if only_ca {
-        return match port.ca.trim_end() {
-            "" => Err(ClusterError::ApiPortOff.into()),
-            ca => Ok(out::line(ca)?),
-        };
-    }
 
-    let (cert, key) = port.secrets.as_ref().map(|secrets| (&*secrets.chain, &*secrets.key)).unzip();
-    if format.is_json() {
-        let managers = port.managers.iter().map(|manager| ManagerRow::of(manager, &port)).collect();
-        return Ok(out::json(&PortJson {
-            addr: &port.addr,
-            names: &port.names,
-            cert,
-            key,
-            consul_addr: &port.consul_addr,
-            dns_addr: &port.dns_addr,
-            load_balancers: &port.balancers,
-            min_tls: &port.min_tls,
-            managers,
-        })?);
-    }
+    let text = match port.ca.trim_end() {
+        "" if only_ca => return Err(ClusterError::ApiPortOff.into()),
+        ca if only_ca => ca.to_owned(),
+        _ if format.is_json() => return Ok(out::json(&PortJson::of(&port))?),
+        _ => format!("{}\n\n{}", settings_text(&port), manager_table(&port)),
+    };
+    Ok(out::line(text)?)
+}
 
+fn settings_text(port: &ApiPortResponse) -> String {
+    let ApiPortResponse { addr, min_tls, consul_addr, dns_addr, .. } = port;
     let [names, balancers] = [&port.names, &port.balancers]
         .map(|list| if list.is_empty() { "none".to_owned() } else { list.join(", ") });
-    let min_tls = &port.min_tls;
-    let certificate = match cert.zip(key) {
-        Some((cert, key)) => format!("secret {cert}, with the key in secret {key}"),
+    let certificate = match &port.secrets {
+        Some(secrets) => {
+            format!("secret {}, with the key in secret {}", secrets.chain, secrets.key)
+        }
         None => "issued by the cluster".to_owned(),
     };
-    let discovery = format!("Consul API:   {}\nDNS:          {}", port.consul_addr, port.dns_addr);
-
-    let addr = &port.addr;
-    let managers = manager_table(&port);
-    Ok(out::line(format_args!(
-        "Address:      {addr}\nNames:        {names}\nCertificate:  {certificate}\nMinimum TLS:  {min_tls}\nBalancers:    {balancers}\n{discovery}\n\n{managers}"
-    ))?)
+    format!(
+        "Address:      {addr}\nNames:        {names}\nCertificate:  {certificate}\nMinimum TLS:  {min_tls}\nBalancers:    {balancers}\nConsul API:   {consul_addr}\nDNS:          {dns_addr}"
+    )
 }
 
 /// Shows the result of a change to the settings, and fails if a manager could not apply it.
@@ -124,10 +126,10 @@ fn manager_table(port: &ApiPortResponse) -> String {
         managers.map(|row| [row.hostname, row.addr, row.url, row.consul_url, row.status]).collect();
     rows.sort_unstable();
     rows.insert(0, ["MANAGER", "API ADDRESS", "URL", "CONSUL URL", "STATUS"]);
-    let to_cells = |[name, addr, url, consul, status]: [&str; 5]| {
-        let consul = (port.consul_addr != "none").then_some(consul);
-        [name, addr, url].into_iter().chain(consul).chain([status]).map(str::to_owned).collect()
-    };
-    let rows: Vec<Vec<_>> = rows.into_iter().map(to_cells).collect();
+
+    let mut rows: Vec<_> = rows.into_iter().map(|row| row.map(str::to_owned).to_vec()).collect();
+    if port.consul_addr == "none" {
+        table::remove_column(&mut rows, "CONSUL URL");
+    }
     table::layout(&rows).trim_end().to_owned()
 }

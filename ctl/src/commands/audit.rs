@@ -11,6 +11,7 @@ use std::io::{self, ErrorKind, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use coffer_core::limits::PAGE_DEFAULT;
+use coffer_proto::v1::AuditRecord;
 use coffer_shared::private_file::{self, WriteError};
 
 use crate::args::{AuditArgs, AuditCommand, QueryArgs};
@@ -21,6 +22,24 @@ use crate::host::Host;
 use crate::lines::LineFormat;
 use crate::page::Page;
 use crate::{clock, out};
+
+/// The calls that count as reading a value. They include those that give it to a service, because a
+/// service can print the value and not every file open is recorded.
+const READ_CALLS: [&str; 10] = [
+    "Secrets/Read",
+    "Secrets/Copy",
+    "Kv/Get",
+    "Configs/Inspect",
+    "ConsulKv/Get",
+    "open",
+    "Services/CreateService",
+    "Services/UpdateService",
+    "Volumes/CreateVolume",
+    "Volumes/UpdateVolume",
+];
+
+/// The `node` of a query that searches every node's logs.
+const ALL_NODES: &str = "";
 
 /// An error from an audit query.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +61,7 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
             return verify::verify(host, opens, &since, format.as_deref()).await;
         }
         Some(AuditCommand::Checkpoint(format)) => return verify::checkpoint(host, format).await,
-        None => (args.query, CALLS, ""),
+        None => (args.query, CALLS, ALL_NODES),
         Some(AuditCommand::Tail(query)) => (query, CALLS, "self"),
         Some(AuditCommand::Opens(query)) => (query, &["opens"][..], "self"),
         Some(AuditCommand::Reads { name, records, query }) => {
@@ -55,33 +74,19 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
     out::until_stdout_closes(show(host, query, &format, args.cursor_file.as_deref(), None)).await
 }
 
-/// Shows who has read a secret or config.
+/// Shows who has read a secret or config: as a summary, unless a flag asks for single records.
 async fn show_reads(
     host: &Host,
     name: String,
     records: bool,
     mut args: QueryArgs,
 ) -> Result<(), Failure> {
-    // Also include the calls that give the value to a service, because a service can print the
-    // value and not every file open is recorded.
-    const READ_CALLS: [&str; 10] = [
-        "Secrets/Read",
-        "Secrets/Copy",
-        "Kv/Get",
-        "Configs/Inspect",
-        "ConsulKv/Get",
-        "open",
-        "Services/CreateService",
-        "Services/UpdateService",
-        "Volumes/CreateVolume",
-        "Volumes/UpdateVolume",
-    ];
-
     args.object.push(name);
     if args.call.is_empty() {
         args.call = READ_CALLS.map(str::to_owned).into();
     }
-    let mut query = build_query(&args, &["changes", "reads", "calls", "opens"], "")?;
+    let mut query = build_query(&args, &["changes", "reads", "calls", "opens"], ALL_NODES)?;
+    // Without a starting point, the daemon would return only the latest records.
     if args.lines.is_none() && !args.follow {
         query.since.get_or_insert(0);
     }
@@ -93,26 +98,27 @@ async fn show_reads(
     }
 
     let format = LineFormat::parse(args.format.as_deref())?;
-    let limit = args.lines.filter(|_| !args.follow);
-    out::until_stdout_closes(show(host, query, &format, args.cursor_file.as_deref(), limit)).await
+    let warn_at = if args.follow { None } else { args.lines };
+    out::until_stdout_closes(show(host, query, &format, args.cursor_file.as_deref(), warn_at)).await
 }
 
 /// Builds an audit query from the flags. `logs` and `node` are used unless a flag overrides them.
 fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
-    let logs = if args.changes { &["changes"] } else { logs };
     let now = clock::now_ns();
-    let [since, until] =
-        [args.since, args.until].map(|moment| moment.map(|moment| moment.resolve(now)));
+    let since = args.since.map(|moment| moment.resolve(now));
+    let until = args.until.map(|moment| moment.resolve(now));
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(AuditError::Reversed);
     }
 
+    let logs = match args.log.as_slice() {
+        [] if args.changes => vec!["changes".to_owned()],
+        [] => logs.iter().map(ToString::to_string).collect(),
+        named => named.to_vec(),
+    };
+
     Ok(AuditQuery {
-        logs: if args.log.is_empty() {
-            logs.iter().map(|log| (*log).to_owned()).collect()
-        } else {
-            args.log.clone()
-        },
+        logs,
         since,
         until,
         who: args.who.clone(),
@@ -128,6 +134,8 @@ fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery
 
 /// Prints the matching records. If the daemon reports that some records are missing, prints a
 /// warning immediately and fails at the end, so that partial results never look complete.
+///
+/// If exactly `warn_at` records arrive, warns that there may be more.
 async fn show(
     host: &Host,
     query: AuditQuery,
@@ -151,11 +159,7 @@ async fn show(
     while let Some(message) = stream.next().await? {
         match message {
             Some(Part::Record(record)) => {
-                if *format == LineFormat::Plain {
-                    record::append_row(Page::for_stdout(), &record).print()?;
-                } else {
-                    out::line(format.render(&record::fields(&record), String::new)?)?;
-                }
+                print_record(format, &record)?;
                 count += 1;
             }
             Some(Part::Notice(text)) => out::error_line(out::printable(&text)),
@@ -163,10 +167,10 @@ async fn show(
                 out::error_line(out::printable(&text));
                 outcome = Err(Failure::silent(1));
             }
-            Some(Part::Cursor(cursor)) => {
-                cursor_file.map_or(Ok(()), |path| store_cursor(path, cursor))?;
+            Some(Part::Cursor(cursor)) if let Some(path) = cursor_file => {
+                store_cursor(path, cursor)?;
             }
-            None => {}
+            Some(Part::Cursor(_)) | None => {}
         }
     }
 
@@ -184,6 +188,13 @@ async fn show(
     }
 
     if is_endless { Err(AuditError::Ended.into()) } else { outcome }
+}
+
+fn print_record(format: &LineFormat, record: &AuditRecord) -> Result<(), Failure> {
+    if *format == LineFormat::Plain {
+        return Ok(record::append_row(Page::for_stdout(), record).print()?);
+    }
+    Ok(out::line(format.render(&record::fields(record), String::new)?)?)
 }
 
 fn load_cursor(path: &Path) -> Result<Option<AuditCursor>, AuditError> {

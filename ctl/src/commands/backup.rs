@@ -22,6 +22,7 @@ use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::{self, os_error};
+use crate::lines::UnknownFormat;
 use crate::out;
 use target::Target;
 
@@ -54,8 +55,6 @@ pub(crate) enum BackupError {
     NoPassphrase,
     #[error("cannot read both the backup and its key from standard input")]
     StdinTwice,
-    #[error("unknown format {0}: only 'json' is supported")]
-    Format(String),
 }
 
 /// Runs a `coffer backup` subcommand.
@@ -78,15 +77,16 @@ pub(crate) async fn run(host: &Host, command: BackupCommand) -> Result<(), Failu
     }
 }
 
+/// Streams a backup from the daemon to a file or to standard output, and prints its header.
 async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     let mut target = Target::create(&args.file)?;
     let (recipients, passphrase) = key::encryption_key(&args)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&passphrase);
 
-    let (header, mut bytes) = client.save_backup(recipients, passphrase, args.stale).await?;
+    let (header, mut chunks) = client.save_backup(recipients, passphrase, args.stale).await?;
     let mut length = 0_u64;
-    while let Some(chunk) = bytes.next().await? {
+    while let Some(chunk) = chunks.next().await? {
         length += saturate::<u64>(chunk.len());
         target.write(&chunk)?;
     }
@@ -99,6 +99,7 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
         format!("{}Written     {length} bytes to {name}", header_text(&header))
     };
 
+    // Keep the summary out of the backup itself.
     if is_stdout {
         out::error_line(text);
         return Ok(());
@@ -111,7 +112,7 @@ fn inspect(key: &BackupKeyArgs, format: Option<&str>, path: &Path) -> Result<(),
     let is_json = match format {
         None | Some("") => false,
         Some("json") => true,
-        Some(other) => return Err(BackupError::Format(other.to_owned()).into()),
+        Some(other) => return Err(UnknownFormat(other.to_owned()).into()),
     };
     let key = key::decryption_key(key, path)?;
     let file = open(path)?;
@@ -136,6 +137,7 @@ fn verify(key: &BackupKeyArgs, format: JsonArgs, path: &Path) -> Result<(), Fail
     Ok(out::line(text)?)
 }
 
+/// Restores a whole cluster on this node, and prints what the operator still has to do.
 async fn restore(
     host: &Host,
     key: &BackupKeyArgs,
@@ -148,20 +150,17 @@ async fn restore(
     print_derivation_notice(&key.passphrase);
 
     let result = client.restore_backup(key, options, file).await;
-    let restored = result.map_err(|error| failure(path, error))?;
+    let restored = result.map_err(|error| send_failure(path, error))?;
     out::progress(restored_text(&restored))?;
 
     if let Some(key) = &restored.unlock_key {
         let preface = "\nThe unlock key has also been rotated. ";
-        lock::print_and_activate(&client, Dialect::Coffer, preface, key).await?;
-        lock::wait_for_disks(&client, false).await?;
+        lock::lock_new_cluster(&client, Dialect::Coffer, preface, key).await?;
     }
 
-    if client
-        .identities()
-        .await
-        .is_ok_and(|identities| identities.iter().any(|identity| !identity.is_group))
-    {
+    // The restore has succeeded, so a failure to list the identities only costs this reminder.
+    let identities = client.identities().await.unwrap_or_default();
+    if identities.iter().any(|identity| !identity.is_group) {
         out::line(
             "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",
         )?;
@@ -181,7 +180,7 @@ async fn restore_secrets(
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
     let result = client.restore_secrets(key, only, file).await;
-    for secret in result.map_err(|error| failure(path, error))?.secrets {
+    for secret in result.map_err(|error| send_failure(path, error))?.secrets {
         out::line(format_args!("{}: restored as version {}", secret.name, secret.number))?;
     }
     Ok(())
@@ -210,6 +209,7 @@ fn restored_text(restored: &RestoreResult) -> String {
 }
 
 fn header_text(header: &BackupHeader) -> String {
+    let &BackupHeader { secrets, configs, volumes, services, nodes, .. } = header;
     format!(
         "Cluster     {}\nTaken       {} from manager {}\nIndex       {}, recovery epoch {}\n\
          Holds       {}\n",
@@ -218,13 +218,7 @@ fn header_text(header: &BackupHeader) -> String {
         header.node_id,
         header.index,
         header.recovery_epoch,
-        human::object_counts([
-            header.secrets,
-            header.configs,
-            header.volumes,
-            header.services,
-            header.nodes
-        ]),
+        human::object_counts([secrets, configs, volumes, services, nodes]),
     )
 }
 
@@ -247,7 +241,7 @@ fn read_error(path: &Path, error: &io::Error) -> BackupError {
     BackupError::Read { file: path.display().to_string(), reason: os_error(error) }
 }
 
-fn failure(path: &Path, error: SendError) -> Failure {
+fn send_failure(path: &Path, error: SendError) -> Failure {
     match error {
         SendError::Call(error) => error.into(),
         SendError::Read(error) => read_error(path, &error).into(),

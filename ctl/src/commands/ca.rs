@@ -48,18 +48,21 @@ pub(crate) async fn run(host: &Host, args: CaArgs) -> Result<(), Failure> {
             print_pem("Bundle", &client.root_status().await?.bundle, format)
         }
         CaCommand::Crl(format) => print_pem("CRL", &client.crl().await?, format),
-        CaCommand::Log(CaLogArgs { verify: true, list, .. }) => {
-            let format = LineFormat::parse(list.format.as_deref())?;
-            let request = VerifyCertificateLogRequest {};
-            let report =
-                client.call_within(VERIFY_DEADLINE, api::node_certs::VERIFY_LOG, request).await?;
-            let head = HEXLOWER.encode(&report.head);
-            let fields = json!({ "First": report.first, "Count": report.count, "Head": head });
-            let text = verdict(report)?;
-            Ok(out::line(format.render(&fields, || text)?)?)
-        }
+        CaCommand::Log(args) if args.verify => verify_log(&client, &args).await,
         CaCommand::Log(args) => list(&client, &args).await,
     }
+}
+
+/// Has the manager verify its log of issued certificates. Fails if the chain is broken.
+async fn verify_log(client: &Client, args: &CaLogArgs) -> Result<(), Failure> {
+    let format = LineFormat::parse(args.list.format.as_deref())?;
+    let request = VerifyCertificateLogRequest {};
+    let report = client.call_within(VERIFY_DEADLINE, api::node_certs::VERIFY_LOG, request).await?;
+
+    let head = HEXLOWER.encode(&report.head);
+    let fields = json!({ "First": report.first, "Count": report.count, "Head": head });
+    let text = verdict(report)?;
+    Ok(out::line(format.render(&fields, || text)?)?)
 }
 
 /// Prints a PEM document unchanged, or as the only field of a JSON object.

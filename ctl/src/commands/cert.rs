@@ -32,6 +32,7 @@ enum InputError {
     PrivateKey(PathBuf),
 }
 
+/// Runs a `coffer cert` subcommand.
 pub(crate) async fn run(host: &Host, command: CertCommand) -> Result<(), Failure> {
     match command {
         CertCommand::Issue(args) => issue::issue(host, args).await,

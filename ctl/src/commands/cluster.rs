@@ -10,12 +10,11 @@ use coffer_proto::v1::{
 };
 use serde_json::json;
 
-use crate::args::{InitArgs, JoinArgs, JsonArgs, UpdateClusterArgs};
-use crate::client::{CallError, Client, StatusResponse};
+use crate::args::{InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, UpdateClusterArgs};
+use crate::client::{CallError, Client, PendingKey, RootRotationOptions, StatusResponse};
 use crate::commands::secret::confirm;
-use crate::commands::secret::confirm::is_confirmed;
 use crate::commands::volume::setup::DRIVER_HINT;
-use crate::commands::{api_port, lock, role_progress, root};
+use crate::commands::{api_port, lock, role_progress, root, status};
 use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -37,6 +36,8 @@ const TOKEN_BYTES_MAX: u64 = 1_024;
 /// An error from a `coffer cluster` command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClusterError {
+    #[error("this node is already in a cluster. If volumes are off, {DRIVER_HINT}")]
+    AlreadyInCluster,
     #[error("unknown role {0}")]
     UnknownRole(String),
     #[error(
@@ -70,55 +71,43 @@ pub(crate) enum ClusterError {
 
 /// Makes this node the first manager of a cluster.
 pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Result<(), Failure> {
-    let InitArgs { advertise_addr, autolock, volumes, settings, external_ca, if_missing, .. } =
-        args;
+    // Validate the flags before anything is created.
     let availability = args.availability.map(parse_availability).transpose()?;
-    let rotation = root::external_root(&external_ca)?;
+    let external_root = root::external_root(&args.external_ca)?;
 
     let client = Client::connect(host).await?;
     let request = InitRequest {
-        advertise_addr,
-        autolock,
-        volumes,
+        advertise_addr: args.advertise_addr,
+        autolock: args.autolock,
+        volumes: args.volumes,
         availability,
-        if_missing: if_missing.is_set,
+        if_missing: args.if_missing.is_set,
         ..InitRequest::default()
     };
-    let result = client.init(request, &settings).await;
-    if volumes
-        && let Err(CallError::Refused { reason: Some(ErrorReason::ClusterExists), .. }) = &result
-    {
-        return Err(Failure::new(format_args!(
-            "this node is already in a cluster. If volumes are off, {DRIVER_HINT}"
-        )));
-    }
-    let (mut response, unlock_key) = result?;
-
-    if_missing.report(response.is_unchanged, "the cluster");
+    let (mut response, unlock_key) = match client.init(request, &args.settings).await {
+        Err(CallError::Refused { reason: Some(ErrorReason::ClusterExists), .. })
+            if args.volumes =>
+        {
+            return Err(ClusterError::AlreadyInCluster.into());
+        }
+        result => result?,
+    };
     if response.is_unchanged {
+        args.if_missing.report_unchanged("the cluster");
         return Ok(());
     }
+    args.if_missing.report_created("the cluster");
 
-    if let Some(new_root) = rotation {
-        // Switch to the external CA. The cluster had to be created with its own root first, because
-        // only a node in a cluster can contact the external CA.
-        if let Err(error) = root::rotate_and_wait(&client, new_root).await {
-            out::error_line(CREATED_WITHOUT_EXTERNAL_CA);
-            // Print the unlock key despite the error, because the cluster was created and its disk
-            // is already locked.
-            if let Some(key) = &unlock_key {
-                lock::print_and_activate(&client, dialect, "", key).await?;
-            }
-            return Err(error);
-        }
+    if let Some(new_root) = external_root {
+        switch_to_external_ca(&client, dialect, new_root, unlock_key.as_ref()).await?;
+        // A join token contains the digest of the root, which has just changed.
         response.worker_token = client.join_tokens().await?.worker;
     }
 
-    out::progress(with_driver(init_text(dialect, &response), volumes))?;
+    out::progress(with_driver(init_text(dialect, &response), args.volumes))?;
     out::progress(INVITE_HINT)?;
     if let Some(key) = &unlock_key {
-        lock::print_and_activate(&client, dialect, "\n", key).await?;
-        lock::wait_for_disks(&client, false).await?;
+        lock::lock_new_cluster(&client, dialect, "\n", key).await?;
     }
 
     // A new cluster has no services, so no task can have started in the meantime.
@@ -126,7 +115,7 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
         let change = UpdateNodeRequest { availability, ..UpdateNodeRequest::default() };
         client.update_node(&response.node_id, change).await?;
     }
-    if settings.has_api_settings() {
+    if args.settings.has_api_settings() {
         api_port::confirm(&client).await?;
     }
 
@@ -137,12 +126,31 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
     Ok(())
 }
 
+/// Switches a new cluster to an external CA. The cluster has to be created with its own root first,
+/// because only a node in a cluster can contact the external CA.
+async fn switch_to_external_ca(
+    client: &Client,
+    dialect: Dialect,
+    new_root: RootRotationOptions,
+    unlock_key: Option<&PendingKey>,
+) -> Result<(), Failure> {
+    let Err(error) = root::rotate_and_wait(client, new_root).await else { return Ok(()) };
+
+    out::error_line(CREATED_WITHOUT_EXTERNAL_CA);
+    // Print the unlock key despite the error, because the cluster was created and its disk is
+    // already locked.
+    if let Some(key) = unlock_key {
+        lock::print_and_activate(client, dialect, "", key).await?;
+    }
+    Err(error)
+}
+
 /// Recovers from a lost quorum by creating a new cluster from this manager's data. First shows a
 /// summary of that data and asks for confirmation.
 pub(crate) async fn force_new_cluster(
     host: &Host,
     dialect: Dialect,
-    is_confirmed: bool,
+    yes: bool,
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut status = client.status().await?;
@@ -158,7 +166,7 @@ pub(crate) async fn force_new_cluster(
     let state = client.preview_force_new_cluster().await?;
     out::progress(recovery_summary(&status, &state, clock::now_ns()))?;
 
-    if !is_confirmed {
+    if !yes {
         if !std::io::stdin().is_terminal() {
             return Err(ClusterError::ConfirmationRequired.into());
         }
@@ -177,13 +185,7 @@ fn recovery_summary(status: &StatusResponse, state: &RecoverableState, now_ns: i
         state.last_index,
         state.term,
         human::age(now_ns, state.at),
-        human::object_counts([
-            status.secrets,
-            status.configs,
-            status.volumes,
-            status.services,
-            status.nodes
-        ]),
+        status::contents(status),
         if others.is_empty() { "  none".to_owned() } else { others.join("\n") }
     )
 }
@@ -232,6 +234,7 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         "-" => read_token()?,
         token => token.to_owned(),
     };
+
     let client = Client::connect(host).await?;
     let request = JoinRequest {
         remote: args.remote,
@@ -248,20 +251,17 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         return Err(ClusterError::StillJoining.into());
     }
 
-    let membership = format_args!("this node's membership as a {}", joined.role().word());
-    args.if_missing.report(joined.is_unchanged, membership);
+    let role = joined.role().word();
+    let membership = format!("this node's membership as a {role}");
     if joined.is_unchanged {
+        args.if_missing.report_unchanged(membership);
         return Ok(());
     }
-
-    Ok(out::line(format_args!(
-        "This node joined a {} as a {}.",
-        dialect.noun(),
-        joined.role().word()
-    ))?)
+    args.if_missing.report_created(membership);
+    Ok(out::line(format_args!("This node joined a {} as a {role}.", dialect.noun()))?)
 }
 
-fn parse_availability(word: String) -> Result<i32, ClusterError> {
+pub(super) fn parse_availability(word: String) -> Result<i32, ClusterError> {
     Availability::from_word(&word).map(Into::into).ok_or(ClusterError::Availability(word))
 }
 
@@ -278,23 +278,20 @@ fn read_token() -> Result<String, Failure> {
 }
 
 /// Leaves the cluster and deletes this node's cluster data.
-pub(crate) async fn leave(
-    host: &Host,
-    dialect: Dialect,
-    force: bool,
-    yes: bool,
-) -> Result<(), Failure> {
+pub(crate) async fn leave(host: &Host, dialect: Dialect, args: LeaveArgs) -> Result<(), Failure> {
+    let LeaveArgs { force, yes } = args;
     let client = Client::connect(host).await?;
     let request = LeaveRequest { force, unless_in_use: !yes };
     let mut response =
         client.call_within(ROLE_CHANGE_DEADLINE, api::cluster::LEAVE, request).await?;
 
+    // If the response lists holders, the node has not left. Ask the user, and try again.
     if !response.holders.is_empty() {
         out::error_line("Leaving removes the files of this node's volumes, which are in use by:");
         for holder in &response.holders {
             out::error_line(format_args!("  {}", out::printable(holder)));
         }
-        if !std::io::stdin().is_terminal() || !is_confirmed(host, "Leave anyway?") {
+        if !std::io::stdin().is_terminal() || !confirm::is_confirmed(host, "Leave anyway?") {
             return Err(Failure::new("this node has not left: stop those holders, or pass --yes"));
         }
         let request = LeaveRequest { force, unless_in_use: false };
@@ -314,31 +311,29 @@ pub(crate) async fn leave(
 pub(crate) async fn join_token(
     host: &Host,
     dialect: Dialect,
-    role: &str,
-    rotate: bool,
-    quiet: bool,
-    format: JsonArgs,
+    args: JoinTokenArgs,
 ) -> Result<(), Failure> {
-    let role = parse_role(role)?;
+    let role = parse_role(&args.role.unwrap_or_default())?;
     let client = Client::connect(host).await?;
     let tokens =
-        if rotate { client.rotate_token(role).await? } else { client.join_tokens().await? };
+        if args.rotate { client.rotate_token(role).await? } else { client.join_tokens().await? };
 
+    // Only root gets the manager token. For anyone else, the daemon says why it is withheld.
     let token = match role {
         NodeRole::Worker => &tokens.worker,
         NodeRole::Manager if tokens.manager_withheld.is_empty() => &tokens.manager,
         NodeRole::Manager => return Err(ClusterError::Withheld(tokens.manager_withheld).into()),
     };
 
-    if format.is_json() {
+    if args.format.is_json() {
         let fields = json!({ "Role": role.word(), "Token": token, "Addr": tokens.advertise_addr });
         return Ok(out::line(fields)?);
     }
-    if quiet {
+    if args.quiet {
         return Ok(out::line(token)?);
     }
 
-    if rotate {
+    if args.rotate {
         out::line(format_args!("Successfully rotated {} join token.\n", role.word()))?;
     }
     let text = join_text(dialect, role, token, &tokens.advertise_addr);
@@ -356,36 +351,40 @@ pub(crate) async fn update(
     dialect: Dialect,
     args: UpdateClusterArgs,
 ) -> Result<(), Failure> {
-    let is_external = !args.external_ca.is_empty();
-    let is_api = args.settings.has_api_settings() || args.api_cert.is_some();
-    let is_update = args.autolock.is_some() || is_api || !args.settings.is_empty();
-    if !is_update && !args.has_backup_settings() && !is_external {
+    let changes_ca = !args.external_ca.is_empty();
+    let changes_backups = args.has_backup_settings();
+    let changes_api = args.settings.has_api_settings() || args.api_cert.is_some();
+    let changes_settings = args.autolock.is_some() || changes_api || !args.settings.is_empty();
+    if !(changes_ca || changes_backups || changes_settings) {
         return Err(ClusterError::NoChange.into());
     }
 
-    let client = Client::connect(host).await?;
     // The update takes up to three calls. Do a dry run of all but the first, so that a rejected
     // call cannot leave the update partly applied.
-    if is_external && args.has_backup_settings() {
-        client.schedule_backups(&args, true).await?;
+    let client = Client::connect(host).await?;
+    let dry_run = true;
+    if changes_backups && changes_ca {
+        client.schedule_backups(&args, dry_run).await?;
     }
-    if is_update && (is_external || args.has_backup_settings()) {
-        client.update_cluster(&args, true).await?;
+    if changes_settings && (changes_ca || changes_backups) {
+        client.update_cluster(&args, dry_run).await?;
     }
 
-    if is_external {
+    let dry_run = false;
+    if changes_ca {
         root::set_external_cas(&client, &args.external_ca).await?;
     }
-    if args.has_backup_settings() {
-        client.schedule_backups(&args, false).await?;
+    if changes_backups {
+        client.schedule_backups(&args, dry_run).await?;
     }
-    let key = if is_update { client.update_cluster(&args, false).await? } else { None };
+    let unlock_key =
+        if changes_settings { client.update_cluster(&args, dry_run).await? } else { None };
 
     out::progress(format_args!("{} updated.", dialect.capitalized_noun()))?;
     if args.autolock.is_some() {
-        lock::finish_update(&client, dialect, key).await?;
+        lock::finish_update(&client, dialect, unlock_key).await?;
     }
-    if is_api { api_port::confirm(&client).await } else { Ok(()) }
+    if changes_api { api_port::confirm(&client).await } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! `coffer completion`: the shell completion scripts and the hidden command that they call.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coffer_core::secret::Class;
@@ -62,8 +63,9 @@ pub(crate) async fn complete(host: &Host, command_line: &[String]) -> Result<(),
     Ok(out::text(matches.map(|word| word + "\n").collect::<String>())?)
 }
 
+/// Lists the names of the objects of a kind. Only secrets and configs are filtered by `prefix`.
 async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Failure> {
-    // The certificate calls do not support stale reads.
+    // A stale read is good enough, and works without a leader. The certificate calls have none.
     let is_cert = matches!(kind, Kind::Cert | Kind::CertProfile);
     let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
     let client = Client::connect(&host.with_consistency(consistency)).await?;
@@ -73,7 +75,7 @@ async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Fai
             let class = if matches!(kind, Kind::Secret) { Class::Secret } else { Class::Config };
             let filters = vec![("name".to_owned(), prefix.to_owned())];
             let secrets = client.list_secrets(class, filters).await?;
-            Ok(secrets.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
+            Ok(secrets.into_iter().map(|secret| secret.spec.unwrap_or_default().name).collect())
         }
         Kind::Node => {
             Ok(client.nodes().await?.nodes.into_iter().map(|node| node.hostname).collect())
@@ -96,9 +98,8 @@ async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Fai
         Kind::Stack => {
             let services = client.list_services().await?;
             let labels = services.iter().map(|service| service.spec.labels.as_map());
-            let stacks = labels.filter_map(|labels| labels.get(STACK_LABEL).cloned());
-            let stacks: std::collections::BTreeSet<_> = stacks.collect();
-            Ok(stacks.into_iter().collect())
+            let stacks: BTreeSet<_> = labels.filter_map(|labels| labels.get(STACK_LABEL)).collect();
+            Ok(stacks.into_iter().cloned().collect())
         }
     }
 }

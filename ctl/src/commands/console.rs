@@ -55,6 +55,7 @@ impl Console {
     }
 }
 
+/// Serves the console until the user presses Ctrl-C.
 pub(crate) async fn run(host: &Host, args: &ConsoleArgs) -> Result<(), Failure> {
     // Report a missing daemon or login here. Start despite an outage, because the console helps to
     // diagnose it.
@@ -75,6 +76,7 @@ pub(crate) async fn run(host: &Host, args: &ConsoleArgs) -> Result<(), Failure> 
         );
         out::error_line(format_args!("\nFrom another machine, first run: {forward}"));
     } else if !args.no_browser && !geteuid().is_root() {
+        // Other users can see the browser's command line, so it gets a link of its own.
         browser::open(&console.0.link(Delivery::CommandLine));
     }
 

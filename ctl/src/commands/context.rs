@@ -17,6 +17,9 @@ const COLUMNS: &[Column] = &[
     hidden("Current", "CURRENT"),
 ];
 
+/// These take precedence in `bao`, which could then send the token to another server.
+const UNSET_BAO: &str = "unset BAO_ADDR BAO_CACERT BAO_TOKEN";
+
 /// Runs a `coffer context` subcommand.
 pub(crate) async fn run(selection: &HostSelection, command: ContextCommand) -> Result<(), Failure> {
     match command {
@@ -81,10 +84,8 @@ fn remove(names: &[String]) -> Result<(), Failure> {
     exit::combine_errors(errors)
 }
 
+/// Prints shell commands that point Docker's and Vault's clients at the selected cluster.
 async fn env(selection: &HostSelection) -> Result<(), Failure> {
-    // These take precedence in `bao`, which could then send the token to another server.
-    const UNSET_BAO: &str = "unset BAO_ADDR BAO_CACERT BAO_TOKEN";
-
     let host = selection.host()?;
     let Some(context) = host.context() else {
         let socket = quoted(&host.to_string());
@@ -93,18 +94,21 @@ async fn env(selection: &HostSelection) -> Result<(), Failure> {
         ))?);
     };
 
+    // Those clients take only one address. The first is the manager that answered the last login.
     let addr = context.addrs.first().map_or("", String::as_str);
-    let [docker, vault] = ["tcp", "https"].map(|scheme| quoted(&format!("{scheme}://{addr}")));
     let dir = session::directory(&context.name)?;
-    let [ca, dir] = [dir.join(session::CA), dir].map(|path| quoted(&path.to_string_lossy()));
     out::line(format_args!(
-        "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={dir}\n{UNSET_BAO}"
+        "export DOCKER_HOST={}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={}\n{UNSET_BAO}",
+        quoted(&format!("tcp://{addr}")),
+        quoted(&dir.to_string_lossy())
     ))?;
 
     let token = async { Client::connect(&host).await?.create_session_token().await };
     match token.await {
         Ok(token) => out::line(format_args!(
-            "export VAULT_ADDR={vault}\nexport VAULT_CACERT={ca}\nexport VAULT_TOKEN={}",
+            "export VAULT_ADDR={}\nexport VAULT_CACERT={}\nexport VAULT_TOKEN={}",
+            quoted(&format!("https://{addr}")),
+            quoted(&dir.join(session::CA).to_string_lossy()),
             quoted(&token)
         ))?,
         // Docker's variables start working at the next login. Vault's must not keep pointing at the

@@ -10,7 +10,7 @@ use coffer_core::service::task::TaskState;
 use coffer_core::service::{Cause, Progress as Stage, RestartCondition};
 use coffer_proto::v1::Task;
 use coffer_service_spec::Service;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::client::{Client, TaskExt as _};
 use crate::commands::service::ServiceError;
@@ -34,20 +34,20 @@ pub(crate) async fn wait(client: &Client, service_id: &str, quiet: bool) -> Resu
     }
 }
 
+/// Prints the service's progress until its job has finished, or until all of its tasks have been up
+/// for the monitor period. Fails if the update is paused or the job fails.
 async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Failure> {
     let mut progress = Progress::default();
     let mut display = ProgressLine::on_stdout();
-    let mut converged_at: Option<Instant> = None;
     let mut changes = client.watch_service(service_id).await?;
     let (mut service, mut tasks) = changes.changed().await?;
 
-    loop {
-        let [problems, counts] = progress.observe(&service, &tasks);
+    let conclusion = loop {
+        let news = progress.observe(&service, &tasks);
         if !quiet {
-            // On a terminal, progress lines overwrite each other. Errors and scheduling problems
-            // stay on the screen.
-            problems.into_iter().try_for_each(out::line)?;
-            counts.iter().try_for_each(|line| display.show(line))?;
+            // On a terminal, progress lines overwrite each other, but problems stay on the screen.
+            news.problems.iter().try_for_each(out::line)?;
+            news.counts.iter().try_for_each(|line| display.show(line))?;
         }
 
         if let Some(paused) = paused_error(&service) {
@@ -55,16 +55,13 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
         }
         if let Some(outcome) = job_outcome(&service) {
             outcome?;
-            return if quiet { Ok(()) } else { Ok(out::line("job complete")?) };
+            break "job complete".to_owned();
         }
 
-        converged_at = progress.is_complete.then(|| converged_at.unwrap_or_else(Instant::now));
-        let stable_at = converged_at
-            .and_then(|converged_at| converged_at.checked_add(monitor_period(&service)));
-        (service, tasks) = match stable_at {
+        (service, tasks) = match progress.time_until_stable(&service) {
             None => changes.changed().await?,
-            Some(deadline) if deadline <= Instant::now() => break,
-            Some(deadline) => match timeout_at(deadline, changes.changed()).await {
+            Some(Duration::ZERO) => break format!("verify: Service {service_id} converged"),
+            Some(remaining) => match timeout(remaining, changes.changed()).await {
                 Ok(changed) => changed?,
                 // No changes arrived during the monitor period. That could also mean that this
                 // manager is partitioned from the others, so fetch the state again to be sure.
@@ -74,13 +71,9 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
                 }
             },
         };
-    }
+    };
 
-    if quiet {
-        Ok(())
-    } else {
-        Ok(out::line(format_args!("verify: Service {service_id} converged"))?)
-    }
+    if quiet { Ok(()) } else { Ok(out::line(conclusion)?) }
 }
 
 /// Returns a job's outcome, or `None` if the service is not a job or still has tasks to run. A job
@@ -114,18 +107,42 @@ fn paused_error(service: &Service) -> Option<ServiceError> {
 /// The most recently printed progress, which is used to avoid printing the same line twice.
 #[derive(Default)]
 struct Progress {
-    counted: Option<(u64, u64)>,
+    count: String,
     errors: BTreeMap<String, String>,
     rollback: String,
     blocker: String,
-    is_complete: bool,
+    /// Since when all of the service's tasks have been up, if they are.
+    converged_at: Option<Instant>,
+}
+
+/// The lines to print after a change.
+struct News {
+    problems: Vec<String>,
+    counts: Vec<String>,
 }
 
 impl Progress {
-    /// Records the current tasks and returns the new lines about problems, and about progress.
-    fn observe(&mut self, service: &Service, tasks: &[Task]) -> [Vec<String>; 2] {
-        let mut lines = Vec::new();
+    /// Records the service's current state, and returns the lines that have not been printed yet.
+    fn observe(&mut self, service: &Service, tasks: &[Task]) -> News {
+        let ready = count_ready(service, tasks);
+        if ready == service.desired_tasks && service.job.is_none() {
+            self.converged_at.get_or_insert_with(Instant::now);
+        } else {
+            self.converged_at = None;
+        }
+        News {
+            problems: self.new_problems(service, tasks),
+            counts: self.new_counts(service, ready),
+        }
+    }
 
+    /// Returns how much longer the tasks must stay up, or `None` if they are not all up.
+    fn time_until_stable(&self, service: &Service) -> Option<Duration> {
+        Some(monitor_period(service).saturating_sub(self.converged_at?.elapsed()))
+    }
+
+    fn new_problems(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
+        let mut lines = Vec::new();
         if let Some(update) = &service.update
             && (update.cause, update.progress) == (Cause::Rollback, Stage::Running)
             && update.message != self.rollback
@@ -134,42 +151,47 @@ impl Progress {
             lines.push(format!("rollback: {}", update.message));
         }
 
-        let desired = service.desired_tasks;
         for (slot, error) in latest_errors(tasks) {
             if self.errors.get(&slot) != Some(&error) {
-                lines.push(format!("{slot}/{desired}: {error}"));
+                lines.push(format!("{slot}/{}: {error}", service.desired_tasks));
                 self.errors.insert(slot, error);
             }
         }
 
-        let up = tasks.iter().filter(|task| is_up(service, task));
-        let ready: BTreeSet<String> = up.map(Task::slot_or_node).collect();
-        let ready = saturate::<u64>(ready.len()).min(desired);
-        let ready = service.job.map_or(ready, |job| job.completed);
-        self.is_complete = ready == desired && service.job.is_none();
-
         // Tell the user if tasks are waiting for a suitable node.
-        let blocker = if self.is_complete { "" } else { &service.blocker };
-        if self.blocker != *blocker {
-            blocker.clone_into(&mut self.blocker);
-            if !blocker.is_empty() {
-                lines.push(blocker.to_owned());
-            }
+        let blocker = if self.converged_at.is_some() { "" } else { &service.blocker };
+        if !blocker.is_empty() && blocker != self.blocker {
+            lines.push(blocker.to_owned());
         }
-
-        if self.counted.replace((ready, desired)) == Some((ready, desired)) {
-            return [lines, Vec::new()];
-        }
-        let suffix = if service.job.is_some() { " completed" } else { "" };
-        let mut counts = vec![format!("overall progress: {ready} out of {desired} tasks{suffix}")];
-        if self.is_complete {
-            // Round up to whole seconds.
-            let secs = monitor_period(service).as_millis().div_ceil(1_000);
-            counts
-                .push(format!("verify: Waiting {secs} seconds to verify that tasks are stable..."));
-        }
-        [lines, counts]
+        blocker.clone_into(&mut self.blocker);
+        lines
     }
+
+    fn new_counts(&mut self, service: &Service, ready: u64) -> Vec<String> {
+        let desired = service.desired_tasks;
+        let suffix = if service.job.is_some() { " completed" } else { "" };
+        let count = format!("overall progress: {ready} out of {desired} tasks{suffix}");
+        if count == self.count {
+            return Vec::new();
+        }
+        self.count.clone_from(&count);
+
+        if self.converged_at.is_none() {
+            return vec![count];
+        }
+        let secs = monitor_period(service).as_millis().div_ceil(1_000);
+        vec![count, format!("verify: Waiting {secs} seconds to verify that tasks are stable...")]
+    }
+}
+
+/// Returns how many of a job's tasks have completed, or how many of a service's slots are up.
+fn count_ready(service: &Service, tasks: &[Task]) -> u64 {
+    if let Some(job) = service.job {
+        return job.completed;
+    }
+    let up = tasks.iter().filter(|task| is_up(service, task));
+    let slots: BTreeSet<_> = up.map(Task::slot_or_node).collect();
+    saturate::<u64>(slots.len()).min(service.desired_tasks)
 }
 
 /// Returns whether a task counts as running. One that completed successfully does, unless the
@@ -212,6 +234,12 @@ mod tests {
     use coffer_core::time::Timestamp;
 
     use super::*;
+
+    impl News {
+        fn concat(self) -> Vec<String> {
+            [self.problems, self.counts].concat()
+        }
+    }
 
     fn task(slot: u64, state: TaskState, error: &str) -> Task {
         Task {
@@ -287,7 +315,7 @@ mod tests {
                 "step {step}"
             );
         }
-        assert!(progress.is_complete);
+        assert!(progress.converged_at.is_some());
     }
 
     /// After a rollback, the tasks that the update stopped match the current spec again. They must
@@ -305,7 +333,7 @@ mod tests {
         let mut progress = Progress::default();
         let lines = progress.observe(&service(0, None), &[]).concat();
         assert_eq!(lines.first().map(String::as_str), Some("overall progress: 0 out of 0 tasks"));
-        assert!(progress.is_complete);
+        assert!(progress.converged_at.is_some());
     }
 
     #[test]

@@ -60,23 +60,22 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     let binary = daemon::find().ok_or(DevError::NoDaemon)?;
 
     let dev_dir = DevDir::create()?;
-    let host =
-        Host::parse(&format!("unix://{}", dev_dir.socket().display())).map_err(DevError::Socket)?;
+    let socket = format!("unix://{}", dev_dir.socket().display());
+    let host = Host::parse(&socket).map_err(DevError::Socket)?;
 
     let has_fuse = File::options().read(true).write(true).open("/dev/fuse").is_ok();
     let mut daemon = Daemon::start(&binary, &dev_dir, has_fuse)?;
-    out::line(format_args!(
-        "Starting a temporary single-node cluster in {}",
-        dev_dir.root().display()
-    ))?;
+    let root = dev_dir.root().display();
+    out::line(format_args!("Starting a temporary single-node cluster in {root}"))?;
 
     let outcome = tokio::select! {
-        // Ctrl-C also ends the command that is running, which is no failure.
+        // Ctrl-C also ends the command that is running, which must not count as a failure.
         biased;
         () = signals.next() => Ok(()),
         outcome = run_demo(args, &host, &dev_dir, &mut daemon, has_fuse) => outcome,
     };
 
+    // Do all of the cleanup before reporting the first error.
     let stopped = daemon.stop().await;
     let removed = dev_dir.remove();
     outcome?;

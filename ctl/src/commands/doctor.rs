@@ -15,15 +15,9 @@ use crate::args::DoctorArgs;
 use crate::commands::volume::setup;
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::lines::is_json_format;
 use crate::out;
 use crate::page::{Page, Tone};
-
-/// An error from `coffer doctor`.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DoctorError {
-    #[error("unknown format {0}: only 'json' is supported")]
-    Format(String),
-}
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,21 +78,14 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
         return Ok(flushes::time_flushes(&args.state_dir)?);
     }
 
-    let is_json = match args.format.as_deref() {
-        None | Some("" | "table") => false,
-        Some("json") => true,
-        Some(other) => return Err(DoctorError::Format(other.to_owned()).into()),
-    };
-
+    let is_json = is_json_format(args.format.as_deref())?;
     let findings = if args.production {
         production::check(host, &args.ignore).await?
     } else {
-        [
-            run_checks(host.path(), args),
-            Vec::from_iter(check_runtime(host).await),
-            cluster::check(host).await,
-        ]
-        .concat()
+        let mut findings = run_checks(host.path(), args);
+        findings.extend(check_runtime(host).await);
+        findings.extend(cluster::check(host).await);
+        findings
     };
 
     if is_json {
@@ -136,9 +123,12 @@ async fn check_runtime(host: &Host) -> Option<Finding> {
     const CHECK: &str = "docker runtime";
     const HINT: &str = "run as root: coffer volume setup-docker";
 
-    if !host.path().with_file_name(SOCKET).exists() {
-        host.path().metadata().ok()?;
-        setup::registered_program().await.ok()??;
+    let serves_volumes = host.path().with_file_name(SOCKET).exists();
+    if !serves_volumes {
+        // That is a problem only if there is a daemon, and Docker is set up to use it.
+        if !host.path().exists() || !matches!(setup::registered_program().await, Ok(Some(_))) {
+            return None;
+        }
         let problem = "set up, but cofferd does not serve volumes to Docker";
         return Some(Finding::poor(CHECK, problem, setup::DRIVER_HINT));
     }
@@ -147,11 +137,11 @@ async fn check_runtime(host: &Host) -> Option<Finding> {
         Ok(Some(program)) if program.is_file() => {
             Finding::fine(CHECK, "containers can get variables")
         }
-        Ok(Some(program)) => Finding::bad(
-            CHECK,
-            format!("{} is missing, so its containers cannot start or stop", program.display()),
-            HINT,
-        ),
+        Ok(Some(program)) => {
+            let program = program.display();
+            let problem = format!("{program} is missing, so its containers cannot start or stop");
+            Finding::bad(CHECK, problem, HINT)
+        }
         Ok(None) => {
             Finding::poor(CHECK, "not set up, so containers get files but no variables", HINT)
         }

@@ -40,15 +40,14 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     let format = LineFormat::parse(args.format.as_deref())?;
 
     let client = Client::connect(host).await?;
-    let newest = if args.no_follow { Some(client.index().await?) } else { None };
-    if newest.is_some_and(|newest| span.after >= Some(newest)) {
+    // With `--no-follow`, stop at the index that the log has now.
+    let end_index = if args.no_follow { Some(client.index().await?) } else { None };
+    if span.after.zip(end_index).is_some_and(|(after, end)| after >= end) {
         return Ok(());
     }
 
-    let response = client
-        .events(span.after, args.no_follow, span.until)
-        .await
-        .map_err(explain_out_of_range)?;
+    let response = client.events(span.after, args.no_follow, span.until).await;
+    let response = response.map_err(explain_out_of_range)?;
     if let Some(text) = span.discarded_events_warning(response.forgotten_until) {
         out::error_line(text);
     }
@@ -56,7 +55,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     let mut events = response.stream;
     // Track the index to resume from if the stream closes. Index 0 means "from the oldest event",
     // so it is not a real position.
-    let mut last = span.after.filter(|after| *after > 0);
+    let mut resume_after = span.after.filter(|after| *after > 0);
     loop {
         let next = if args.no_follow {
             // A stream that goes idle has no more past events.
@@ -68,16 +67,17 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
             if args.no_follow || span.is_over(clock::now_ns()) {
                 return Ok(());
             }
-            return Err(stream_ended_error(last).into());
+            let error = resume_after.map_or(EventsError::EndedBeforeFirstEvent, EventsError::Ended);
+            return Err(error.into());
         };
 
-        if newest.is_some_and(|newest| event.index > newest) || span.is_over(event.at) {
+        if end_index.is_some_and(|end| event.index > end) || span.is_over(event.at) {
             return Ok(());
         }
 
         // If the stream closes now, the user must resume from the previous index, because several
         // events can share an index and some of them may not have arrived yet.
-        last = Some(event.index.saturating_sub(1));
+        resume_after = Some(event.index.saturating_sub(1));
         if span.has_begun(event.at) && filter.accepts(&event) {
             out::line(render_event(&format, &event)?)?;
         }
@@ -123,10 +123,6 @@ impl Span {
             )
         })
     }
-}
-
-fn stream_ended_error(last: Option<u64>) -> EventsError {
-    last.map_or(EventsError::EndedBeforeFirstEvent, EventsError::Ended)
 }
 
 /// Adds a hint to out-of-range errors, and passes other errors through.
@@ -192,12 +188,12 @@ fn attributes(event: &Event) -> Labels {
 }
 
 fn format_plain(event: &Event) -> String {
-    let Event { at: timestamp, id, .. } = event;
+    let id = &event.id;
     let kind = event.kind();
     let action = event.action();
     let attributes: Vec<_> =
         attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let timestamp = human::rfc3339_fixed(*timestamp);
+    let timestamp = human::rfc3339_fixed(event.at);
     let attributes = attributes.join(", ");
     out::printable(&format!("{timestamp} {kind} {action} {id} ({attributes})"))
 }

@@ -17,8 +17,7 @@ use crate::args::{ExportArgs, ExportCommand};
 use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human::NS_PER_SEC;
-use crate::{clock, out};
+use crate::{clock, human, out};
 
 /// The tar block size. Entries are padded to whole blocks, and two empty blocks end the archive.
 const BLOCK_BYTES: usize = 512;
@@ -70,6 +69,7 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
     let file = private_file::create(path)?;
     let sealed = seal(&client, &names, &recipients, &file).await;
     if let Err(failure) = sealed.and_then(|()| Ok(file.sync_all()?)) {
+        // Report why the export failed, even if its partial file cannot be removed.
         fs::remove_file(path).ok();
         return Err(failure);
     }
@@ -113,8 +113,9 @@ async fn seal(
 
     let mut exported = BTreeSet::new();
     let mut has_objects = false;
-    while let Some(rest) = names.get(exported.len()..).filter(|rest| !rest.is_empty()) {
-        for secret in client.read_batch(rest).await? {
+    // Each batch has as many of the remaining secrets as fit in one response.
+    while exported.len() < names.len() {
+        for secret in client.read_batch(&names[exported.len()..]).await? {
             if !exported.insert(secret.name.folded()) {
                 return Err(ExportError::Twice(secret.name.as_str().to_owned()).into());
             }
@@ -123,17 +124,11 @@ async fn seal(
         }
     }
 
+    // Two empty blocks end a tar archive.
     archive.write_all(&[0; 2 * BLOCK_BYTES])?;
     archive.finish()?;
 
-    for name in &exported {
-        let folder = Folded::of(&format!("{name}/"));
-        if exported.range(&folder..).next().is_some_and(|next| next.starts_with(&folder)) {
-            out::error_line(format_args!(
-                "{name} is both a secret and a folder, so extract it separately with 'tar -xO --no-recursion'"
-            ));
-        }
-    }
+    warn_about_name_clashes(&exported);
     if has_objects {
         out::error_line(
             "secrets with fields were exported as JSON; restore them with 'coffer secret create --json'",
@@ -142,17 +137,25 @@ async fn seal(
     Ok(())
 }
 
+/// Warns about each name that is also a folder, because `tar` cannot extract both.
+fn warn_about_name_clashes(names: &BTreeSet<Folded>) {
+    for name in names {
+        let folder = Folded::of(&format!("{name}/"));
+        if names.range(&folder..).next().is_some_and(|next| next.starts_with(&folder)) {
+            out::error_line(format_args!(
+                "{name} is both a secret and a folder, so extract it separately with 'tar -xO --no-recursion'"
+            ));
+        }
+    }
+}
+
 /// Appends one secret to the archive. This avoids `tar::Builder`, which copies values into its own
 /// buffer and writes the end-of-archive marker on drop, making a failed export look complete.
 fn append(archive: &mut impl Write, secret: &ReadSecret) -> io::Result<()> {
     let name = secret.name.as_str();
     if name.len() > HEADER_NAME_BYTES {
-        append_entry(
-            archive,
-            tar::EntryType::GNULongName,
-            "././@LongLink",
-            format!("{name}\0").as_bytes(),
-        )?;
+        let long_name = format!("{name}\0");
+        append_entry(archive, tar::EntryType::GNULongName, "././@LongLink", long_name.as_bytes())?;
     }
     append_entry(archive, tar::EntryType::Regular, name, secret.value.expose())
 }
@@ -172,7 +175,7 @@ fn append_entry(
     header.set_mode(0o600);
     header.set_uid(0);
     header.set_gid(0);
-    header.set_mtime(u64::try_from(clock::now_ns() / NS_PER_SEC).unwrap_or(0));
+    header.set_mtime(human::whole_secs(clock::now_ns()));
     header.set_cksum();
     archive.write_all(header.as_bytes())?;
     archive.write_all(value)?;

@@ -9,48 +9,49 @@ use crate::args::folders::{FolderArgs, UnfollowArgs};
 use crate::client::Client;
 use crate::exit::Failure;
 
+/// Applies `--folder`, `--allow` and `--fixed-names`. Fixing the names records those that each
+/// folder has now.
 pub(super) async fn follow(
     client: &Client,
     task: &mut TaskSpec,
     args: &FolderArgs,
 ) -> Result<(), Failure> {
     let TaskSpec { environment, grants, .. } = task;
-    let previous = environment.folders.clone();
+    let mut already_fixed = environment.folders.clone();
     if !args.folders.is_empty() {
         environment.folders.clone_from(&args.folders);
     }
 
-    let named = grants.iter().find(|grant| grant.class.is_secret() && !grant.is_followed());
-    let field_source = named.filter(|_| environment.has_variables);
+    // With `--env`, the fields of a secret that is granted by name become variables too.
+    let field_source = grants
+        .iter()
+        .find(|grant| environment.has_variables && grant.class.is_secret() && !grant.is_followed());
     let has_rules = !args.allow.is_empty() || args.fixed_names == Some(true);
     if has_rules && environment.folders.is_empty() && field_source.is_none() {
         return Err(Failure::new(
             "--allow and --fixed-names need a --folder, or a --secret and --env",
         ));
     }
-
     environment.allowed.extend(args.allow.iter().cloned());
-    let is_fixed = args.fixed_names.unwrap_or(!environment.fixed_names.is_empty());
+
+    // Passing `--fixed-names`, with either value, forgets the names that were recorded earlier.
+    let should_fix = args.fixed_names.unwrap_or(!environment.fixed_names.is_empty());
     if args.fixed_names.is_some() {
         environment.fixed_names.clear();
         environment.field_sources.clear();
+        already_fixed.clear();
     }
-    if !is_fixed {
+    if !should_fix {
         return Ok(());
     }
 
-    for followed in &environment.folders {
-        // A folder that is added later also starts with the names that it has then.
-        if args.fixed_names.is_none() && previous.contains(followed) {
-            continue;
-        }
-
+    for followed in environment.folders.iter().filter(|folder| !already_fixed.contains(folder)) {
         let secrets = folder::list(client, followed).await?;
         let names = secrets.values().map(|secret| Folded::of(&secret.spec().name));
         environment.fixed_names.extend(names);
     }
 
-    // The managers fix the fields of a volume that has any fixed name.
+    // The managers fix a volume's fields only if it has a fixed name, so make sure that it has one.
     if environment.fixed_names.is_empty() {
         environment.fixed_names.extend(field_source.map(|grant| grant.name.folded()));
     }

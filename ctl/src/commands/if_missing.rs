@@ -21,7 +21,8 @@ pub(super) struct Existing<T> {
 }
 
 impl IfMissing {
-    /// Creates an object, unless the flag is set and the object exists. `what` names it for the user.
+    /// Creates an object. If the flag is set and the object exists, checks instead that it has the
+    /// requested settings. `what` names the object for the user.
     pub(super) async fn ensure<T>(
         self,
         what: impl Display,
@@ -36,7 +37,7 @@ impl IfMissing {
             Some(existing) => existing,
             None => match create().await {
                 Ok(result) => {
-                    self.report(false, what);
+                    self.report_created(what);
                     return Ok(result);
                 }
                 // Another host may have run the same command at the same time.
@@ -55,21 +56,27 @@ impl IfMissing {
             )));
         }
 
-        self.report(true, what);
+        self.report_unchanged(what);
         Ok(existing.result)
     }
 
-    /// Says whether anything changed, if the flag is set.
-    pub(super) fn report(self, is_unchanged: bool, what: impl Display) {
-        if self.is_set && is_unchanged {
-            out::error_line(format_args!("Unchanged: {what} already exists."));
-        } else if self.is_set {
+    /// Tells a script that passed the flag that the object is new.
+    pub(super) fn report_created(self, what: impl Display) {
+        if self.is_set {
             out::error_line(format_args!("Created: {what}."));
+        }
+    }
+
+    /// Tells a script that passed the flag that the object was already there.
+    pub(super) fn report_unchanged(self, what: impl Display) {
+        if self.is_set {
+            out::error_line(format_args!("Unchanged: {what} already exists."));
         }
     }
 }
 
 impl<T> Existing<T> {
+    /// Returns the names of the settings that are not as requested.
     fn differences(&self) -> Vec<&'static str> {
         self.settings.iter().filter(|(_, is_same)| !is_same).map(|(name, _)| *name).collect()
     }
@@ -93,33 +100,36 @@ pub(super) fn is_same_set<T: PartialEq>(a: &[T], b: &[T]) -> bool {
     a.iter().all(|entry| b.contains(entry)) && b.iter().all(|entry| a.contains(entry))
 }
 
-/// Compares a stored service or volume with a requested one.
+/// Compares a stored service or volume with a requested one. Returns the name of each group of
+/// settings, and whether it is the same in both.
 pub(super) fn compare_specs(
     stored: &ServiceSpec,
     requested: &ServiceSpec,
 ) -> Vec<(&'static str, bool)> {
-    let [mut old, mut new] = [stored, requested].map(without_derived_settings);
-    let [old_task, new_task] = [&mut old, &mut new].map(|spec| Arc::make_mut(&mut spec.task));
+    let old = without_derived_settings(stored);
+    let mut new = without_derived_settings(requested);
 
-    // Each setting is taken out, so that the last comparison covers only the others.
-    let [old_grants, new_grants] = [&mut old_task.grants, &mut new_task.grants].map(std::mem::take);
-    let [old_folders, new_folders] =
-        [&mut old_task.environment, &mut new_task.environment].map(std::mem::take);
-    let [old_placement, new_placement] =
-        [&mut old.placement, &mut new.placement].map(std::mem::take);
-
-    // A later object's fields override an earlier one's.
+    // The order matters if several objects supply fields, because a later one overrides the others.
     let has_same_files = if stored.task.environment.field_sources.len() > 1 {
-        old_grants == new_grants
+        old.task.grants == new.task.grants
     } else {
-        is_same_set(&old_grants, &new_grants)
+        is_same_set(&old.task.grants, &new.task.grants)
     };
+    let has_same_environment = old.task.environment == new.task.environment
+        && stored.task.environment.fixed_names.is_empty()
+            == requested.task.environment.fixed_names.is_empty();
+    let has_same_placement = old.placement == new.placement;
 
-    let is_fixed = [stored, requested].map(|spec| !spec.task.environment.fixed_names.is_empty());
+    // Make those three groups equal, so that the last comparison covers only the other settings.
+    let new_task = Arc::make_mut(&mut new.task);
+    new_task.grants.clone_from(&old.task.grants);
+    new_task.environment.clone_from(&old.task.environment);
+    new.placement.clone_from(&old.placement);
+
     vec![
         ("secrets or configs", has_same_files),
-        ("folders or variables", old_folders == new_folders && is_fixed[0] == is_fixed[1]),
-        ("placement", old_placement == new_placement),
+        ("folders or variables", has_same_environment),
+        ("placement", has_same_placement),
         ("other settings", old == new),
     ]
 }

@@ -1,13 +1,13 @@
 //! `coffer cluster update --autolock`, `unlock-key` and `unlock`.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Read};
+use std::io::{self, IsTerminal, Read};
 
 use coffer_proto::api;
 use coffer_proto::v1::{ActivateUnlockKeyRequest, AwaitLockResponse, UnlockRequest};
 use zeroize::Zeroizing;
 
-use crate::args::JsonArgs;
+use crate::args::UnlockKeyArgs;
 use crate::client::{CallError, Client, PendingKey, RejectionKind, UnlockKeys};
 use crate::dialect::Dialect;
 use crate::exit::Failure;
@@ -20,6 +20,9 @@ use crate::{out, prompt};
 const KEY_BYTES_MAX: usize = 1_024;
 
 const MAY_BE_OLD: &str = "The managers have no quorum, so this is the last key known to this manager. It may be stale if the key was rotated while this manager was offline.";
+
+const NOW_LOCKED: &str = "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer cluster ca --rotate'. If you use workload certificates, also run 'coffer cert ca rotate --root'.";
+const OLD_AUDIT_RECORDS: &str = "Existing audit records remain encrypted with the previous disk key; they contain no secret values.";
 
 const STILL_PENDING: &str = "This is the active key. A new key is pending: run \
                              'coffer cluster unlock-key' without flags to show and activate it.";
@@ -73,7 +76,7 @@ pub(crate) async fn print_and_activate(
 async fn activate_if_printed(
     client: &Client,
     key: &PendingKey,
-    printed: std::io::Result<()>,
+    printed: io::Result<()>,
 ) -> Result<(), Failure> {
     // Unlike in other commands, a closed pipe is a failure here.
     printed.map_err(|error| LockError::NotPrinted(error.to_string()))?;
@@ -81,6 +84,18 @@ async fn activate_if_printed(
     let activated = client.call(api::cluster::ACTIVATE_UNLOCK_KEY, request).await;
     activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?;
     Ok(())
+}
+
+/// Prints and activates the unlock key of a cluster that was just created or restored, and waits
+/// until the key protects the disk.
+pub(crate) async fn lock_new_cluster(
+    client: &Client,
+    dialect: Dialect,
+    preface: &str,
+    key: &PendingKey,
+) -> Result<(), Failure> {
+    print_and_activate(client, dialect, preface, key).await?;
+    wait_for_disks(client, false).await
 }
 
 /// Finishes `cluster update --autolock`. `key` is the new unlock key if autolock is being turned
@@ -97,17 +112,14 @@ pub(crate) async fn finish_update(
 }
 
 /// Waits for the managers to apply an autolock change to their disks, and lists any managers that
-/// have not confirmed it.
-pub(crate) async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
+/// have not confirmed it. `is_first_key` means that the disks have been in use without autolock.
+async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
     let AwaitLockResponse { old_audit, unconfirmed, unenrolled } = client.await_lock().await?;
+
     if is_first_key {
-        out::error_line(
-            "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer cluster ca --rotate'. If you use workload certificates, also run 'coffer cert ca rotate --root'.",
-        );
+        out::error_line(NOW_LOCKED);
         if old_audit {
-            out::error_line(
-                "Existing audit records remain encrypted with the previous disk key; they contain no secret values.",
-            );
+            out::error_line(OLD_AUDIT_RECORDS);
         }
     }
 
@@ -133,51 +145,53 @@ pub(crate) async fn wait_for_disks(client: &Client, is_first_key: bool) -> Resul
 pub(crate) async fn unlock_key(
     host: &Host,
     dialect: Dialect,
-    rotate: bool,
-    quiet: bool,
-    format: JsonArgs,
+    args: &UnlockKeyArgs,
 ) -> Result<(), Failure> {
-    let quiet = quiet || format.is_json();
     let client = Client::connect(host).await?;
-    let UnlockKeys { active, pending } =
-        if rotate { client.unlock_keys(true).await? } else { fetch_keys(host, &client).await? };
-
-    let print = |preface: &str, key: &str| {
-        if format.is_json() {
-            out::json(&BTreeMap::from([("UnlockKey", key)]))
-        } else if quiet {
-            out::line(key)
-        } else {
-            out::line(format_args!("{preface}{}", unlock_text(dialect, key)))
-        }
+    let UnlockKeys { active, pending } = if args.rotate {
+        client.unlock_keys(true).await?
+    } else {
+        fetch_keys(host, &client).await?
     };
-
     let Some(pending) = pending else {
-        return Ok(print("", &active.ok_or(LockError::NoKey)?)?);
+        return Ok(print_key(args, dialect, "", &active.ok_or(LockError::NoKey)?)?);
     };
 
-    let previous = active.as_ref().filter(|active| !rotate && **active != pending.text);
-    if quiet && let Some(active) = previous {
-        // With `--quiet`, the caller is probably a script that pipes the key into `cluster unlock`.
-        // It needs the active key and would not save a new one, so leave the new key pending.
-        print("", active)?;
+    // Without `--rotate`, a pending key was left behind by a command that did not finish.
+    let previous = active.as_ref().filter(|active| !args.rotate && **active != pending.text);
+    let is_script = args.quiet || args.format.is_json();
+    if is_script && let Some(active) = previous {
+        // The script probably pipes the key into `cluster unlock`. It needs the active key and
+        // would not save a new one, so leave the new key pending.
+        print_key(args, dialect, "", active)?;
         out::error_line(STILL_PENDING);
         return Ok(());
     }
 
-    let preface = if rotate { "Successfully rotated manager unlock key.\n\n" } else { "" };
-    let printed = print(preface, &pending.text).and_then(|()| {
-        // Print the previous key now, because the cluster discards it on activation.
-        let Some(previous) = previous else { return Ok(()) };
+    let preface = if args.rotate { "Successfully rotated manager unlock key.\n\n" } else { "" };
+    let mut printed = print_key(args, dialect, preface, &pending.text);
+    // Print the previous key now, because the cluster discards it on activation.
+    if let Some(previous) = previous {
         let text = "Managers that are locked or down now still need the previous key:";
-        out::line(format_args!("\n{text} {}", previous.as_str()))
-    });
+        printed = printed.and_then(|()| out::line(format_args!("\n{text} {}", previous.as_str())));
+    }
     activate_if_printed(&client, &pending, printed).await?;
 
-    if !rotate {
+    if !args.rotate {
         out::error_line(WAS_PENDING);
     }
     wait_for_disks(&client, active.is_none()).await
+}
+
+/// Prints a key as JSON, by itself, or after `preface` and with instructions.
+fn print_key(args: &UnlockKeyArgs, dialect: Dialect, preface: &str, key: &str) -> io::Result<()> {
+    if args.format.is_json() {
+        out::json(&BTreeMap::from([("UnlockKey", key)]))
+    } else if args.quiet {
+        out::line(key)
+    } else {
+        out::line(format_args!("{preface}{}", unlock_text(dialect, key)))
+    }
 }
 
 /// Returns the cluster's unlock keys. If there is no leader, returns this manager's local copy of
@@ -214,10 +228,10 @@ pub(crate) async fn unlock(host: &Host) -> Result<(), Failure> {
 
 /// Reads the unlock key and unlocks the manager.
 pub(crate) async fn read_key_and_unlock(client: &Client) -> Result<(), Failure> {
-    let input = if std::io::stdin().is_terminal() {
+    let input = if io::stdin().is_terminal() {
         prompt::ask_once("Enter unlock key: ").map_err(ReadError::from)?
     } else {
-        read_first_line(std::io::stdin())?
+        read_first_line(io::stdin())?
     };
     let text = std::str::from_utf8(&input).map_err(|_| LockError::Text)?;
     let request = UnlockRequest { unlock_key: text.trim().to_owned() };

@@ -61,6 +61,7 @@ enum LoginError {
 
 /// Logs in with a login line, or renews the current context's login.
 pub(crate) async fn login(selection: &HostSelection, mut args: LoginArgs) -> Result<(), Failure> {
+    // A login line may contain an invitation's code, so it is wiped after use.
     let Some(argument) = args.line.take().map(Zeroizing::new) else {
         let host = selection.host()?;
         let context = host.context().ok_or(LoginError::Local)?.clone();
@@ -69,9 +70,9 @@ pub(crate) async fn login(selection: &HostSelection, mut args: LoginArgs) -> Res
     };
 
     let line = read_line(&argument)?;
-    let name = args.name.as_deref().or_else(|| selection.context_flag());
+    let explicit_name = args.name.as_deref().or_else(|| selection.context_flag());
     let code = line.code.as_ref().map_or_default(code_text);
-    let name = create_session(context_for(&line, name)?, line.root, &args, &code).await?;
+    let name = create_session(context_for(&line, explicit_name)?, line.root, &args, &code).await?;
 
     context::set_current(Some(&name))?;
     match HostSelection::overriding_variable() {
@@ -105,9 +106,9 @@ fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context,
     let contexts: Vec<_> =
         context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
     let same_root = contexts.iter().find(|context| RootDigest::of(&context.root) == line.root);
-    let find_by_addr = || contexts.iter().find(|context| context.addrs.contains(&line.addr));
+    let same_addr = contexts.iter().find(|context| context.addrs.contains(&line.addr));
 
-    let name = match (explicit_name, same_root.or_else(find_by_addr)) {
+    let name = match (explicit_name, same_root.or(same_addr)) {
         (Some(name), _) => ContextName::parse(name)?,
         (None, Some(existing)) => existing.name.clone(),
         (None, None) => default_name(&line.addr)?,
@@ -118,6 +119,7 @@ fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context,
         return Err(LoginError::Taken(name.as_str().to_owned()).into());
     }
 
+    // The login fills in the root, the identity and the expiry. Its method carries over.
     Ok(Context {
         name,
         addrs: vec![line.addr.clone()],
@@ -135,14 +137,17 @@ fn default_name(addr: &str) -> Result<ContextName, ContextError> {
     ContextName::parse(host).or_else(|_| ContextName::parse("cluster"))
 }
 
-/// Creates a session and saves it with its context.
+/// Creates a session and saves it with its context. `code` is an invitation's code, or empty.
 async fn create_session(
     mut context: Context,
     root: RootDigest,
     args: &LoginArgs,
     code: &str,
 ) -> Result<ContextName, Failure> {
-    let method = login_method(args, &context, !code.is_empty())?;
+    let is_invited = !code.is_empty();
+    let method = login_method(args, &context, is_invited)?;
+
+    // The context remembers only this login's method, as the default for the next one.
     context.provider = None;
     context.ssh_key = match method {
         LoginMethod::Ssh => ssh_key(&context, args.key.as_deref())?,
@@ -153,7 +158,7 @@ async fn create_session(
     session::create_dir(&context.name)?;
     context::create_contexts_dir()?;
 
-    let (session, ManagerResponse { body: response, addr, root }) = match method {
+    let (session, ManagerResponse { body: response, addr, root: root_pem }) = match method {
         LoginMethod::Ssh => Box::pin(log_in_with_ssh(&context, root, code)).await?,
         LoginMethod::Oidc(name) => {
             context.provider = Some(name);
@@ -166,7 +171,7 @@ async fn create_session(
 
     let context = Context {
         addrs: order_addrs(addr, &context.addrs, response.other_addrs),
-        root,
+        root: root_pem,
         identity: response.identity,
         session_until: response.session_until,
         ..context

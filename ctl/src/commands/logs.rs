@@ -10,7 +10,8 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::{clock, human, out};
 
-/// Prints log lines until the stream ends. Lines from a task's standard error go to standard error.
+/// Prints log lines until the stream ends. Lines from a task's standard error go to standard error,
+/// unless they are printed as JSON.
 pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     // Fetch the service first. The line prefix needs its name and replica count, which the log
@@ -23,6 +24,7 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
         timestamps: args.timestamps,
     };
 
+    // A time of 0 selects all the lines that are still kept.
     let since = args.since.map_or(0, |moment| moment.resolve(clock::now_ns()));
     let mut logs = client.logs(&service.id, args.follow, args.tail.0, since).await?;
     while let Some(line) = logs.next().await? {

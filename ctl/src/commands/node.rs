@@ -6,14 +6,15 @@ mod renew;
 use coffer_core::number::saturate;
 use coffer_proto::api;
 use coffer_proto::v1::{
-    Availability, ConfirmNodeRequest, ListNodesResponse, ManagerStatus, Node, NodeRole,
-    ReenrollNodeResponse, UpdateNodeRequest,
+    ConfirmNodeRequest, ListNodesResponse, ManagerStatus, Node, NodeRole, ReenrollNodeResponse,
+    UpdateNodeRequest,
 };
 use coffer_service_spec::objects;
 use serde_json::Value;
 
 use crate::args::{FilterArgs, ListArgs, NodeCommand, ReenrollArgs, UpdateNodeArgs};
 use crate::client::{Client, Labels};
+use crate::commands::cluster::{parse_availability, parse_role};
 use crate::commands::tasks::{self, TaskScope};
 use crate::commands::{for_each, role_progress};
 use crate::exit::{self, Failure};
@@ -37,22 +38,26 @@ const COLUMNS: &[Column] = &[
 
 const FILTERS: &[&str] = &["id", "label", "name", "node.label", "role"];
 
-/// Lists the nodes.
+/// Runs a `coffer node` subcommand.
 pub(crate) async fn run(host: &Host, command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::Ls { list: args, filter, read: consistency } => {
             list(&host.with_consistency(consistency), &args, &filter).await
         }
         NodeCommand::Ps { list, read: consistency, references } => {
-            tasks::list(&host.with_consistency(consistency), &list, TaskScope::Nodes(&references))
-                .await
+            let host = host.with_consistency(consistency);
+            tasks::list(&host, &list, TaskScope::Nodes(&references)).await
         }
         NodeCommand::Inspect { pretty, format, read: consistency, references } => {
-            inspect(&host.with_consistency(consistency), pretty, format.as_deref(), &references)
-                .await
+            let host = host.with_consistency(consistency);
+            inspect(&host, pretty, format.as_deref(), &references).await
         }
-        NodeCommand::Promote { references } => promote(host, &references).await,
-        NodeCommand::Demote { references } => demote(host, &references).await,
+        NodeCommand::Promote { references } => {
+            change_role(host, &references, NodeRole::Manager).await
+        }
+        NodeCommand::Demote { references } => {
+            change_role(host, &references, NodeRole::Worker).await
+        }
         NodeCommand::Update(args) => update(host, args).await,
         NodeCommand::Confirm { references } => confirm(host, &references).await,
         NodeCommand::Renew { detach, references } => renew::renew(host, detach, &references).await,
@@ -108,17 +113,6 @@ fn row(node: Node, self_id: &str) -> Row {
     Row { cells, labels: Labels::new(), mark: if is_self { " *" } else { "  " } }
 }
 
-/// An invalid argument to a node command.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NodeError {
-    #[error("invalid availability {0}: expected active, pause or drain")]
-    Availability(String),
-    #[error("unknown role {0}")]
-    Role(String),
-    #[error("invalid label {0}: expected KEY=VALUE")]
-    Label(String),
-}
-
 /// Shows nodes in detail.
 async fn inspect(
     host: &Host,
@@ -152,16 +146,7 @@ fn document(node: &Node) -> Value {
     document
 }
 
-/// Promotes workers to managers, stopping at the first failure.
-async fn promote(host: &Host, references: &[String]) -> Result<(), Failure> {
-    change_role(host, references, NodeRole::Manager).await
-}
-
-/// Demotes managers to workers, stopping at the first failure.
-async fn demote(host: &Host, references: &[String]) -> Result<(), Failure> {
-    change_role(host, references, NodeRole::Worker).await
-}
-
+/// Promotes or demotes nodes, stopping at the first failure.
 async fn change_role(host: &Host, references: &[String], role: NodeRole) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     for reference in references {
@@ -186,18 +171,15 @@ async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Failure> {
     let UpdateNodeArgs { label_rm, reference, force, .. } = args;
     let mut change = UpdateNodeRequest { label_rm, force, ..UpdateNodeRequest::default() };
 
-    if let Some(word) = args.availability {
-        let parsed = Availability::from_word(&word).ok_or(NodeError::Availability(word))?;
-        change.set_availability(parsed);
-    }
+    change.availability = args.availability.map(parse_availability).transpose()?;
     if let Some(word) = args.role {
-        change.set_role(NodeRole::from_word(&word).ok_or(NodeError::Role(word))?);
+        change.set_role(parse_role(&word)?);
     }
 
     for label in args.label_add {
         let (key, value) = label.split_once('=').unwrap_or((&label, ""));
         if key.is_empty() {
-            return Err(NodeError::Label(label).into());
+            return Err(Failure::new(format_args!("invalid label {label}: expected KEY=VALUE")));
         }
         change.label_add.insert(key.to_owned(), value.to_owned());
     }
@@ -234,7 +216,7 @@ async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Failure> {
     if quiet {
         return Ok(out::line(token)?);
     }
-    let lifetime = saturate::<i64>(ttl).saturating_mul(1_000_000_000);
+    let lifetime = saturate::<i64>(ttl).saturating_mul(human::NS_PER_SEC);
     let lifetime = human::duration(lifetime).to_lowercase();
     out::line(format_args!(
         "Node {id} can rejoin automatically for {lifetime}, using its existing files."

@@ -86,9 +86,10 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     }
 
     let client = Client::connect(host).await?;
+    // `--field` applies only to one secret, and `--format` only to a folder.
     let content = match Folder::parse(&args.secret) {
         Ok(folder) if args.field.is_none() => {
-            read_folder(&client, &folder, args.format.as_deref() == Some("json")).await?
+            read_folder(&client, &folder, args.format.as_deref()).await?
         }
         Err(_) if args.format.is_none() => {
             let mut secret = client.read_secret(&args.secret).await?;
@@ -110,10 +111,11 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     }
 }
 
+/// Returns a folder's secrets as a `.env` file, or as a JSON object.
 async fn read_folder(
     client: &Client,
     folder: &Folder,
-    is_json: bool,
+    format: Option<&str>,
 ) -> Result<Plaintext, Failure> {
     let variables = prefix::variables(client, &Names::parse(&format!("{folder}*"))?).await?;
     warn_about_configs(client, vec![("name".to_owned(), folder.to_string())]).await;
@@ -126,7 +128,7 @@ async fn read_folder(
         values.insert(name.as_str(), text);
     }
     let mut text = String::new();
-    if is_json {
+    if format == Some("json") {
         text = serde_json::to_string_pretty(&values)? + "\n";
     } else {
         for (name, value) in values {
@@ -146,10 +148,10 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
     let (program, arguments) = args.command.split_first().expect("a command is required");
     let mut command = Command::new(program);
     if args.systemd {
-        let json = context::env_dir("CREDENTIALS_DIRECTORY")
-            .and_then(|dir| std::fs::read(dir.join(CREDENTIAL)).ok());
-        let variables = decode_variables(&json.ok_or(DeliveryError::NoCredential)?);
-        command.envs(variables.map_err(Failure::new)?.unwrap_or_default());
+        // systemd has already fetched the variables, and passes them as a credential.
+        let dir = context::env_dir("CREDENTIALS_DIRECTORY").ok_or(DeliveryError::NoCredential)?;
+        let json = std::fs::read(dir.join(CREDENTIAL)).map_err(|_| DeliveryError::NoCredential)?;
+        command.envs(decode_variables(&json).map_err(Failure::new)?.unwrap_or_default());
     } else {
         let variables = fetch_variables(&selection.host()?, &args, &overrides).await?;
         for Variable { name, source, value } in variables {
@@ -163,19 +165,21 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
         }
     }
 
+    // The overrides are set last, so that they win.
     let error = command.envs(overrides).args(arguments).exec();
-    let is_missing = error.kind() == io::ErrorKind::NotFound;
-    let failure =
-        Failure::new(format_args!("cannot run {}: {}", program.display(), os_error(&error)));
-    Err(failure.with_code(if is_missing { CODE_NOT_FOUND } else { CODE_CANNOT_RUN }))
+    let code =
+        if error.kind() == io::ErrorKind::NotFound { CODE_NOT_FOUND } else { CODE_CANNOT_RUN };
+    let message = format!("cannot run {}: {}", program.display(), os_error(&error));
+    Err(Failure::new(message).with_code(code))
 }
 
+/// Returns the variables of the selected folders, followed by those that were named one by one.
 async fn fetch_variables(
     host: &Host,
     args: &ExecArgs,
     overrides: &BTreeMap<&str, &str>,
 ) -> Result<Vec<Variable>, Failure> {
-    let (names, secrets): (Vec<_>, Vec<_>) = args.variables.iter().cloned().unzip();
+    let (names, selections): (Vec<_>, Vec<_>) = args.variables.iter().cloned().unzip();
     for name in &names {
         if names.iter().filter(|other| *other == name).count() > 1 {
             return Err(DeliveryError::Twice(name.as_str().to_owned()).into());
@@ -183,18 +187,22 @@ async fn fetch_variables(
     }
 
     let (secrets, fields): (Vec<_>, Vec<_>) =
-        secrets.iter().map(|selection| parse_selection(selection)).collect::<Result<_, _>>()?;
+        selections.iter().map(|selection| parse_selection(selection)).collect::<Result<_, _>>()?;
+
+    // Without any flags, use the folders that the user has approved for this project.
     let has_flags = !args.prefixes.is_empty() || !names.is_empty();
     let prefixes = if has_flags { args.prefixes.clone() } else { project::approved_folders(host)? };
 
     let client = Client::connect(host).await?;
-    let mut env = BTreeMap::new();
+    let mut from_folders = BTreeMap::new();
     for pattern in &prefixes {
-        let variables = prefix::variables(&client, pattern).await?;
-        env.extend(variables.into_iter().map(|variable| (variable.name.clone(), variable)));
+        for variable in prefix::variables(&client, pattern).await? {
+            from_folders.insert(variable.name.clone(), variable);
+        }
     }
-    env.retain(|name, _| !names.contains(name) && !overrides.contains_key(name.as_str()));
-    let mut variables: Vec<_> = env.into_values().collect();
+    // A variable that the user sets explicitly replaces the folder's, which then needs no check.
+    from_folders.retain(|name, _| !names.contains(name) && !overrides.contains_key(name.as_str()));
+    let mut variables: Vec<_> = from_folders.into_values().collect();
     refuse_dangerous(&variables, &args.allow)?;
 
     let values = client.read_all(&secrets).await?;

@@ -11,7 +11,7 @@ use coffer_proto::api;
 use coffer_proto::v1::{AbortRootRequest, RootStatusResponse, SignByRequest};
 use serde_json::json;
 
-use crate::args::{ExternalCa, RootArgs};
+use crate::args::{ExternalCa, JsonArgs, RootArgs};
 use crate::client::{Client, RootRotationOptions};
 use crate::commands::ca::print_pem;
 use crate::exit::Failure;
@@ -19,6 +19,8 @@ use crate::host::Host;
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
 use crate::{human, out};
+
+const COMPROMISED_ADVICE: &str = "Other keys may have leaked too. Consider running `coffer cluster rotate-keys` and `coffer cluster unlock-key --rotate`.";
 
 /// An error from a root CA command. Messages match Docker's where possible.
 #[derive(Debug, thiserror::Error)]
@@ -67,28 +69,34 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
     }
 
     if args.status {
-        let status = client.root_status().await?;
-        if args.format.is_json() {
-            let rotation = status.rotation.as_ref().map(progress::to_json);
-            out::line(json!({ "Rotation": rotation, "ExternalCAs": status.external }))?;
-            return if rotation.is_some() { Ok(()) } else { Err(Failure::silent(1)) };
-        }
-        if let Some(line) = signer(&status) {
-            out::line(line)?;
-        }
-        let rotation = status.rotation.ok_or(RootError::NoRotation)?;
-        return progress::show(&rotation);
+        return show_rotation(client.root_status().await?, args.format);
     }
 
     // Print the exact bytes whose digest appears in the join tokens.
     print_pem("Certificate", &client.root().await?, args.format)
 }
 
+/// Prints the progress of the current rotation. Fails if there is none, in either format.
+fn show_rotation(status: RootStatusResponse, format: JsonArgs) -> Result<(), Failure> {
+    if format.is_json() {
+        let rotation = status.rotation.as_ref().map(progress::to_json);
+        out::line(json!({ "Rotation": rotation, "ExternalCAs": status.external }))?;
+        return if rotation.is_some() { Ok(()) } else { Err(Failure::silent(1)) };
+    }
+
+    if let Some(line) = signer(&status) {
+        out::line(line)?;
+    }
+    progress::show(&status.rotation.ok_or(RootError::NoRotation)?)
+}
+
+/// Starts a rotation to a generated root, to one that the user supplies, or to an external CA.
 async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
     let external_cas = urls(&args.external_ca)?;
     let is_external = !external_cas.is_empty();
     let (certificate, key) = match (&args.ca_cert, &args.ca_key) {
         (None, _) if is_external => return Err(RootError::NoExternalCertificate.into()),
+        // Without a certificate, the managers generate the new root.
         (None, None) => (String::new(), None),
         (Some(certificate), None) if is_external => (read_certificate(certificate)?, None),
         (Some(_), None) => return Err(RootError::NoKey.into()),
@@ -127,18 +135,12 @@ pub(crate) fn external_root(
 ) -> Result<Option<RootRotationOptions>, Failure> {
     let urls = urls(external_cas)?;
     let files: Vec<_> = external_cas.iter().filter_map(|ca| ca.certificate.as_deref()).collect();
-    match (urls.is_empty(), files.as_slice()) {
-        (true, _) => Ok(None),
-        (false, [file]) => Ok(Some(RootRotationOptions {
-            certificate: read_certificate(file)?,
-            key: None,
-            lifetime_secs: None,
-            waits_for_all: false,
-            is_compromised: false,
-            external: urls,
-        })),
-        (false, _) => Err(RootError::NoRootOfExternal.into()),
-    }
+    let certificate = match files.as_slice() {
+        _ if urls.is_empty() => return Ok(None),
+        [file] => read_certificate(file)?,
+        _ => return Err(RootError::NoRootOfExternal.into()),
+    };
+    Ok(Some(RootRotationOptions { certificate, external: urls, ..Default::default() }))
 }
 
 /// Rotates the root CA and waits for the rotation to finish.
@@ -228,20 +230,18 @@ fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
         ));
     }
 
-    let backups = match Some(status.backup_at).filter(|backup_at| *backup_at > 0) {
-        Some(backup_at) => format!(
-            "Backups taken up to at least {} also contain the old root key. Take new backups and destroy the old ones.",
-            human::rfc3339(backup_at)
-        ),
-        None => "Earlier backups also contain the old root key.".to_owned(),
-    };
-    lines.push(backups);
+    // The time is 0 if the cluster has no scheduled backup.
+    if status.backup_at > 0 {
+        let time = human::rfc3339(status.backup_at);
+        lines.push(format!(
+            "Backups taken up to at least {time} also contain the old root key. Take new backups and destroy the old ones."
+        ));
+    } else {
+        lines.push("Earlier backups also contain the old root key.".to_owned());
+    }
 
     if was_compromised {
-        lines.push(
-            "Other keys may have leaked too. Consider running `coffer cluster rotate-keys` and `coffer cluster unlock-key --rotate`."
-                .to_owned(),
-        );
+        lines.push(COMPROMISED_ADVICE.to_owned());
     }
     lines
 }

@@ -76,26 +76,24 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     Ok(outcome.map_err(|failure| failure.with_code(CODE_NOT_RUN))??)
 }
 
-/// Creates a service for the command, and removes it afterward. Fails if it could not be created.
+/// Creates a service for the command, and removes it afterward. The outer error means that the
+/// service could not be created, and the inner result is the command's outcome.
 async fn run_in_service(host: &Host, args: RunArgs) -> Result<Result<(), RunError>, Failure> {
     service::refuse_duplicates(&args.secrets, &args.configs)?;
     let env = args.env.resolve()?;
     let client = Client::connect(host).await?;
     if host.context().is_some() {
-        out::notice(
-            "",
-            &format!(
-                "This runs on a node of {host}. To run a command on this machine, use 'coffer exec'."
-            ),
-        );
+        let hint = "To run a command on this machine, use 'coffer exec'.";
+        out::notice("", &format!("This runs on a node of {host}. {hint}"));
     }
 
     // Only the client that has this key can attach to the task.
     let key = random::bytes::<32>();
     let is_named = args.name.is_some();
     let spec = Box::pin(build_spec(&client, args, env, &key)).await?;
-    let patience = Duration::from_nanos(spec.task.stop.grace_ns).saturating_add(END_TIMEOUT);
+    let stop_timeout = Duration::from_nanos(spec.task.stop.grace_ns).saturating_add(END_TIMEOUT);
 
+    // Catch signals before the service exists, so that Ctrl-C cannot leave it behind.
     let mut was_interrupted = false;
     let signals = streams::catch_signals().map_err(Failure::startup)?;
     let mut signals = signals.inspect(|number| was_interrupted |= *number == SIGINT).boxed();
@@ -105,26 +103,28 @@ async fn run_in_service(host: &Host, args: RunArgs) -> Result<Result<(), RunErro
     } else {
         Box::pin(name::create_service(host, &client, spec)).await?
     };
-    let result = Box::pin(supervise(&client, &id, &key, &mut signals, patience)).await;
+    let result = Box::pin(supervise(&client, &id, &key, &mut signals, stop_timeout)).await;
 
     // If this fails, the cluster removes the service by itself.
     timeout(END_TIMEOUT, client.remove_service(&id)).await.ok();
     drop(signals);
 
-    // A shell ends its script or loop only if the command has died of Ctrl-C. `exec` removes our
-    // handler for it.
+    // A shell ends its script or loop only if its child was killed by SIGINT, so die of that signal.
+    // Going through `exec` resets our handler for it.
     if was_interrupted && matches!(result, Err(RunError::Ended(CODE_INTERRUPTED))) {
         drop(Command::new("/bin/sh").args(["-c", "kill -INT $$"]).exec());
     }
     Ok(result)
 }
 
+/// Builds the spec of a service that runs the command once, for the client that has `key`.
 async fn build_spec(
     client: &Client,
     args: RunArgs,
     env: Vec<String>,
     key: &[u8],
 ) -> Result<ServiceSpec, Failure> {
+    // By default, run on the node that this client is connected to.
     let mut constraints = args.constraints;
     if constraints.is_empty() {
         let status = client.status().await?;
@@ -133,6 +133,7 @@ async fn build_spec(
         }
         constraints.push(format!("node.id=={}", status.node_id));
     }
+
     let name = args.name.unwrap_or_else(|| format!("run-{}", random::hex::<4>()));
     let task = TaskSpec {
         command: args.command,
@@ -169,13 +170,13 @@ async fn supervise(
     id: &str,
     key: &[u8],
     signals: &mut Signals<'_>,
-    patience: Duration,
+    stop_timeout: Duration,
 ) -> Result<(), RunError> {
     let connection = tokio::select! {
         connection = connect(client, id, key) => connection?,
         Some(number) = signals.next() => return Err(RunError::Ended(to_code(number + 128))),
     };
-    let result = connection.copy(signals, patience).await;
+    let result = connection.copy(signals, stop_timeout).await;
 
     // The cluster knows why a task did not start. And once it has recorded the end, the next
     // command no longer finds the task among the holders of a secret.

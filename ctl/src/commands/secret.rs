@@ -22,9 +22,11 @@ pub(crate) mod trash;
 mod versions;
 mod wait;
 
+use std::num::NonZeroU32;
 use std::path::Path;
 
 use coffer_core::environment::Folder;
+use coffer_core::name::Folded;
 use coffer_core::secret::Class;
 
 use self::change::DestroyOptions;
@@ -38,7 +40,6 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 use crate::plaintext::Plaintext;
-use coffer_core::name::Folded;
 
 /// A client-side error from a secret or config command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +58,12 @@ pub(crate) enum SecretError {
     ScheduledConfig,
     #[error("a schedule replaces the field 'password'; pass --field password, or omit --field")]
     ScheduledField,
+    #[error("--prefix is only for secrets")]
+    ConfigPrefix,
+    #[error(
+        "to undo a change to {0}, run the command that it printed, or name the secrets. To find them: coffer secret ls {0}"
+    )]
+    FolderRollback(String),
     #[error("a schedule needs an interval; pass --rotate-every")]
     NoInterval,
     #[error("the value of {0} contains only a newline")]
@@ -95,11 +102,12 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
         SharedCommand::Rm { purge, yes, force, references } if class.is_secret() => {
-            let is_done = Box::pin(folder::remove(host, &references, purge, yes, force)).await?;
+            // Folders, and secrets in followed folders, are removed as one change.
+            let is_removed = Box::pin(folder::remove(host, &references, purge, yes, force)).await?;
             if purge {
                 return trash::purge(host, &references).await;
             }
-            if !is_done {
+            if !is_removed {
                 change::remove(host, class, &references).await?;
             }
             trash::explain_recovery(host, &references).await;
@@ -118,19 +126,13 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             let goal = wait::Goal { canary: canary.is_some() && !detach, holders: wait };
             change::activate(host, class, &targets, force, canary, goal, timeout).await
         }
-        SharedCommand::Rollback {
-            changed_prefix: Some(prefix), references, wait, force, ..
-        } => match class {
-            Class::Secret => {
-                Box::pin(folder::roll_back(host, &prefix, &references, force, wait)).await
+        SharedCommand::Rollback { changed_prefix, to, wait, force, references } => {
+            if let Some(prefix) = changed_prefix {
+                class.is_secret().ok_or(SecretError::ConfigPrefix)?;
+                return Box::pin(folder::roll_back(host, &prefix, &references, force, wait)).await;
             }
-            Class::Config => Err(Failure::new("--prefix is only for secrets")),
-        },
-        SharedCommand::Rollback { to, wait, force, references, .. } => {
             if let Some(folder) = references.iter().find(|name| name.ends_with('/')) {
-                return Err(Failure::new(format_args!(
-                    "to undo a change to {folder}, run the command that it printed, or name the secrets. To find them: coffer secret ls {folder}"
-                )));
+                return Err(SecretError::FolderRollback(folder.clone()).into());
             }
             let ChangeWaitArgs { wait, timeout } = wait;
             Box::pin(change::roll_back(host, class, &references, to, force, wait, timeout)).await
@@ -152,18 +154,18 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
     let schedule = NewSchedule::parse(class, &args)?;
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
     let name = name.unwrap_or_default();
-    let reference = name.clone();
 
     let mut values = if let Some(length) = args.content.generate {
-        vec![(name, generate(class, args.schedule.length.unwrap_or(length))?)]
+        vec![(name.clone(), generate(class, args.schedule.length.unwrap_or(length))?)]
     } else {
-        let mut values = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
+        let mut values = read_values(class, from_dir.as_deref(), &name, file.as_deref())?;
         if !args.content.json {
             newline::trim_or_warn(&mut values, args.content.trim_newline)?;
         }
         values
     };
 
+    // A schedule that has users stores the first one's name together with the password.
     let user = schedule.as_ref().and_then(|schedule| schedule.first_user.as_deref());
     match user {
         Some(user) => schedule::add_user(&mut values, user)?,
@@ -179,7 +181,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         is_object: args.content.json || args.content.field.is_some() || user.is_some(),
     };
 
-    let find = async || compare(&client, class, &reference, &options, &args.schedule).await;
+    let find = async || compare(&client, class, &name, &options, &args.schedule).await;
     let create = async || {
         let ids = client.create_secrets(class, values, &options).await?;
         if let Some(schedule) = schedule {
@@ -187,7 +189,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         }
         Ok(ids)
     };
-    let ids = args.if_missing.ensure(format!("{class} {reference}"), find, create).await?;
+    let ids = args.if_missing.ensure(format!("{class} {name}"), find, create).await?;
 
     Ok(out::text(ids.into_iter().map(|id| id + "\n").collect::<String>())?)
 }
@@ -208,20 +210,21 @@ async fn compare(
 
     let spec = secret.spec();
     let current = secret.versions.iter().find(|version| version.number == secret.current);
-    let current = current.filter(|_| !secret.is_unreadable);
-    let old = secret.expiry.unwrap_or_default();
-    let new = options.expiry.unwrap_or_default();
+    let has_value = current.is_some() && !secret.is_unreadable;
+    let is_raw = has_value && current.is_some_and(|version| !version.is_object);
+    let version_limit = options.version_limit.map(NonZeroU32::get);
+    let stored = secret.expiry.unwrap_or_default();
+    let requested = options.expiry.unwrap_or_default();
+
+    // Each entry is the name of a difference, and whether the object is as requested in that respect.
     let settings = vec![
-        ("having no current value", current.is_some()),
-        ("having no fields", !options.is_object || current.is_none_or(|version| version.is_object)),
+        ("having no current value", has_value),
+        ("having no fields", !(options.is_object && is_raw)),
         ("--label", options.labels.is_empty() || options.labels == spec.labels),
         ("--template-driver", options.template_driver == spec.template_driver),
-        (
-            "--version-limit",
-            options.version_limit.is_none_or(|limit| limit.get() == secret.version_limit),
-        ),
-        ("--max-age", new.max_age_secs.is_none_or(|secs| secs == old.max_age_secs)),
-        ("--warn-before", new.warn_secs.is_none_or(|secs| secs == old.warn_secs)),
+        ("--version-limit", version_limit.is_none_or(|limit| limit == secret.version_limit)),
+        ("--max-age", requested.max_age_secs.is_none_or(|secs| secs == stored.max_age_secs)),
+        ("--warn-before", requested.warn_secs.is_none_or(|secs| secs == stored.warn_secs)),
         ("the rotation schedule", schedule::is_satisfied(schedule, secret.rotation.as_ref())),
     ];
     Ok(Some(Existing { result: vec![secret.id], settings }))
@@ -230,14 +233,13 @@ async fn compare(
 fn read_values(
     class: Class,
     dir: Option<&Path>,
-    name: String,
+    name: &str,
     file: Option<&Path>,
 ) -> Result<Vec<(String, Plaintext)>, Failure> {
     if let Some(dir) = dir {
         return Ok(crate::folder::read(class, dir)?);
     }
-    let value = Plaintext::read_or_prompt(class, &name, file)?;
-    Ok(vec![(name, value)])
+    Ok(vec![(name.to_owned(), Plaintext::read_or_prompt(class, name, file)?)])
 }
 
 /// Generates a random password. Fails for configs, because `config inspect` would reveal it.

@@ -51,6 +51,7 @@ pub(crate) enum StackError {
 
 const COLUMNS: &[Column] = &[shown("Name", "NAME"), shown("Services", "SERVICES")];
 
+/// Runs a `coffer stack` subcommand.
 pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failure> {
     match command {
         StackCommand::Deploy(args) => Box::pin(deploy::deploy(host, args)).await,
@@ -147,27 +148,28 @@ fn read_files(args: &ComposeArgs) -> Result<Vec<File>, StackError> {
     args.compose_files.iter().map(read).collect()
 }
 
-/// Removes each stack's objects, in the same order as Docker.
+/// Removes each stack's objects, reporting any errors at the end. As in Docker, the services go
+/// first, because a secret or config cannot be removed while a service uses it.
 async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut errors = Vec::new();
     for stack in stacks {
-        let mut count = 0_usize;
+        let mut is_empty = true;
         for service in stack_services(&client, stack).await? {
             out::progress(format_args!("Removing service {}", service.spec.name))?;
-            count += 1;
+            is_empty = false;
             errors.extend(client.remove_service(&service.id).await.err());
         }
 
         for class in [Class::Secret, Class::Config] {
             for value in client.list_secrets(class, stack_filter(stack)).await? {
                 out::progress(format_args!("Removing {class} {}", value.spec().name))?;
-                count += 1;
+                is_empty = false;
                 errors.extend(client.remove_secret(class, &value.id).await.err());
             }
         }
 
-        if count == 0 {
+        if is_empty {
             out::error_line(format_args!("Nothing found in stack: {stack}"));
         }
     }

@@ -1,53 +1,42 @@
 //! `coffer status`: summarizes the cluster's health and suggests fixes.
 
-use coffer_core::time::format_approximate_duration;
-use serde_json::json;
+use coffer_core::time::{format_approximate_duration, format_duration};
+use coffer_proto::v1::ClusterSettings;
+use serde_json::{Value, json};
 
+use crate::args::StatusArgs;
 use crate::client::{
     BackupState, CallError, Client, ControllerState, ManagerState, RejectionKind, StatusResponse,
     Warning,
 };
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human::object_counts;
+use crate::human::{object_counts, whole_secs};
+use crate::lines::is_json_format;
 use crate::page::{Page, Tone};
 use crate::{clock, out, table};
 
 /// The exit code when the cluster responds but is unhealthy.
 const CODE_UNHEALTHY: u8 = 2;
-
-/// An error from `coffer status`.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum StatusError {
-    #[error("unknown format {0}: only 'json' is supported")]
-    Format(String),
-}
+const MIB: u64 = 1 << 20;
 
 /// Prints the cluster's status.
-pub(crate) async fn show(
-    host: &Host,
-    format: Option<&str>,
-    controllers: bool,
-    verbose: bool,
-) -> Result<(), Failure> {
-    let is_json = match format {
-        None | Some("" | "table") => false,
-        Some("json") => true,
-        Some(other) => return Err(StatusError::Format(other.to_owned()).into()),
-    };
-
+pub(crate) async fn show(host: &Host, args: &StatusArgs) -> Result<(), Failure> {
+    let is_json = is_json_format(args.format.as_deref())?;
     let result = async { Client::connect(host).await?.status().await }.await;
     if is_json && let Err(error) = &result {
         out::line(failure_to_json(error))?;
     }
     let status = result?;
 
-    let now = u64::try_from(clock::now_ns() / 1_000_000_000).unwrap_or(0);
-    match (is_json, controllers) {
-        (true, _) => out::text(status_to_json(&status)),
-        (false, true) => controllers_page(Page::for_stdout(), &status.controllers, now).print(),
-        (false, false) => status_page(Page::for_stdout(), &status, now, verbose).print(),
-    }?;
+    let now = whole_secs(clock::now_ns());
+    if is_json {
+        out::text(status_to_json(&status))?;
+    } else if args.controllers {
+        controllers_page(Page::for_stdout(), &status.controllers, now).print()?;
+    } else {
+        status_page(Page::for_stdout(), &status, now, args.verbose).print()?;
+    }
     if is_healthy(&status) { Ok(()) } else { Err(Failure::silent(CODE_UNHEALTHY)) }
 }
 
@@ -75,7 +64,7 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
 }
 
 /// Describes a node that has no status, so that a script always gets its state.
-fn failure_to_json(error: &CallError) -> serde_json::Value {
+fn failure_to_json(error: &CallError) -> Value {
     let has_no_cluster =
         matches!(error, CallError::Refused { refusal: RejectionKind::Precondition, .. });
     let state = if has_no_cluster { "none" } else { "unknown" };
@@ -91,47 +80,11 @@ fn node_state(status: &StatusResponse) -> &'static str {
 }
 
 fn status_to_json(status: &StatusResponse) -> String {
-    let managers: Vec<_> = status
-        .managers
-        .iter()
-        .map(|manager| {
-            json!({
-                "NodeID": manager.node_id, "Hostname": manager.hostname, "Addr": manager.addr,
-                "Leader": manager.leader, "Voter": manager.voter, "Matched": manager.matched,
-                "SilentMs": manager.silent_ms, "CertificateExpiry": manager.certificate_expiry,
-                "Lag": replication_lag(manager, status), "ClockAheadMs": manager.clock_ahead_ms,
-                "ClockUncertaintyMs": manager.clock_uncertainty_ms,
-            })
-        })
-        .collect();
-
-    let warnings: Vec<_> = all_warnings(status)
-        .iter()
-        .map(|warning| json!({ "Text": warning.text, "Hint": warning.hint, "Urgent": warning.urgent }))
-        .collect();
-    let notes: Vec<_> =
-        status.notes.iter().map(|note| json!({ "Text": note.text, "Hint": note.hint })).collect();
-
-    let backups = status.backups.clone().unwrap_or_default();
-    let backups = json!({
-        "IntervalSecs": backups.every_secs, "Keep": backups.keep, "Dir": backups.dir, "Recipients": backups.recipients,
-        "LastVerifiedAt": backups.verified_at, "LastVerifiedNodeID": backups.verified_node_id,
-        "LastVerifiedIndex": backups.verified_index, "LastVerifiedBytes": backups.verified_bytes,
-        "FailedAt": backups.failed_at, "FailedNodeID": backups.failed_node_id, "Failure": backups.failure,
-        "ConsecutiveFailures": backups.consecutive_failures, "Paused": backups.is_paused,
-    });
-
-    let controllers: Vec<_> = status
-        .controllers
-        .iter()
-        .map(|controller| {
-            json!({
-                "Name": controller.name, "SucceededAt": controller.succeeded_at, "FailedAt": controller.failed_at,
-                "Failure": controller.failure, "Failures": controller.failures, "NextAt": controller.next_at,
-            })
-        })
-        .collect();
-
+    let warnings = all_warnings(status).into_iter().map(
+        |warning| json!({ "Text": warning.text, "Hint": warning.hint, "Urgent": warning.urgent }),
+    );
+    let notes = status.notes.iter().map(|note| json!({ "Text": note.text, "Hint": note.hint }));
+    let managers = status.managers.iter().map(|manager| manager_to_json(manager, status));
     let settings = status.settings.as_ref().map(|settings| {
         json!({
             "CertExpirySecs": settings.cert_expiry_secs,
@@ -141,21 +94,58 @@ fn status_to_json(status: &StatusResponse) -> String {
     });
 
     let document = json!({
-        "State": node_state(status), "Healthy": is_healthy(status), "ClusterID": status.cluster_id, "NodeID": status.node_id,
-        "Version": status.version, "Term": status.term, "LeaderID": status.leader_id,
-        "AppliedIndex": status.applied, "LastIndex": status.last,
-        "SnapshotIndex": status.snapshot, "Managers": managers, "Warnings": warnings,
+        "State": node_state(status), "Healthy": is_healthy(status),
+        "ClusterID": status.cluster_id, "NodeID": status.node_id, "Version": status.version,
+        "Term": status.term, "LeaderID": status.leader_id,
+        "AppliedIndex": status.applied, "LastIndex": status.last, "SnapshotIndex": status.snapshot,
+        "Managers": Value::from_iter(managers), "Warnings": Value::from_iter(warnings),
         "DiskFree": status.disk_free, "DiskReserve": status.disk_reserve,
-        "DiskStalledMs": status.disk_stalled_ms, "Backups": backups, "FeatureLevel": status.level, "MemoryUsed": status.memory_used,
-        "MemoryBudget": status.memory_budget, "CertificateExpiry": status.certificate_expiry,
-        "RootExpiry": status.root_expiry, "KeyEpoch": status.key_epoch, "Secrets": status.secrets,
-        "Locked": status.locked, "Autolock": status.autolock, "Configs": status.configs, "Services": status.services, "Nodes": status.nodes,
-        "ConnectedManager": status.worker.as_ref().map(|worker| &worker.manager_addr), "Controllers": controllers,
-        "Settings": settings, "Volumes": status.volumes, "Notes": notes,
+        "DiskStalledMs": status.disk_stalled_ms,
+        "Backups": backups_to_json(&status.backups.clone().unwrap_or_default()),
+        "FeatureLevel": status.level,
+        "MemoryUsed": status.memory_used, "MemoryBudget": status.memory_budget,
+        "CertificateExpiry": status.certificate_expiry, "RootExpiry": status.root_expiry,
+        "KeyEpoch": status.key_epoch, "Secrets": status.secrets,
+        "Locked": status.locked, "Autolock": status.autolock,
+        "Configs": status.configs, "Services": status.services, "Nodes": status.nodes,
+        "ConnectedManager": status.worker.as_ref().map(|worker| &worker.manager_addr),
+        "Controllers": status.controllers.iter().map(controller_to_json).collect::<Value>(),
+        "Settings": settings, "Volumes": status.volumes, "Notes": Value::from_iter(notes),
     });
     format!("{document}\n")
 }
 
+fn manager_to_json(manager: &ManagerState, status: &StatusResponse) -> Value {
+    json!({
+        "NodeID": manager.node_id, "Hostname": manager.hostname, "Addr": manager.addr,
+        "Leader": manager.leader, "Voter": manager.voter, "Matched": manager.matched,
+        "SilentMs": manager.silent_ms, "CertificateExpiry": manager.certificate_expiry,
+        "Lag": replication_lag(manager, status), "ClockAheadMs": manager.clock_ahead_ms,
+        "ClockUncertaintyMs": manager.clock_uncertainty_ms,
+    })
+}
+
+fn backups_to_json(backups: &BackupState) -> Value {
+    json!({
+        "IntervalSecs": backups.every_secs, "Keep": backups.keep, "Dir": backups.dir,
+        "Recipients": backups.recipients,
+        "LastVerifiedAt": backups.verified_at, "LastVerifiedNodeID": backups.verified_node_id,
+        "LastVerifiedIndex": backups.verified_index, "LastVerifiedBytes": backups.verified_bytes,
+        "FailedAt": backups.failed_at, "FailedNodeID": backups.failed_node_id,
+        "Failure": backups.failure, "ConsecutiveFailures": backups.consecutive_failures,
+        "Paused": backups.is_paused,
+    })
+}
+
+fn controller_to_json(controller: &ControllerState) -> Value {
+    json!({
+        "Name": controller.name, "SucceededAt": controller.succeeded_at,
+        "FailedAt": controller.failed_at, "Failure": controller.failure,
+        "Failures": controller.failures, "NextAt": controller.next_at,
+    })
+}
+
+/// Shows the warnings first, then the summary, and then the managers.
 fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bool) -> Page {
     let warnings = all_warnings(status);
     if warnings.is_empty() {
@@ -171,12 +161,11 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bo
         append_warning(&mut page, Tone::Plain, "-  ", note);
     }
 
-    for (label, text) in summary(status, now) {
-        if is_verbose || label != "Raft" {
-            page.entry(Tone::Plain, &format!("{label:<10}"), &text);
-        }
+    for (label, text) in summary(status, now, is_verbose) {
+        page.entry(Tone::Plain, &format!("{label:<10}"), &text);
     }
 
+    // Only an unlocked manager knows the state of the other managers.
     if !status.locked && status.worker.is_none() {
         let header = ["MANAGER", "ADDRESS", "ROLE", "INDEX", "LAG", "SEEN", "CLOCK", "CERT"];
         let mut rows = vec![header.map(str::to_owned).to_vec()];
@@ -198,62 +187,53 @@ fn append_warning(page: &mut Page, tone: Tone, mark: &str, warning: &Warning) {
     page.line(Tone::Plain, "");
 }
 
-/// Returns the labeled lines that describe the cluster.
-fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
+/// Returns the labeled lines that describe the cluster, as far as this node knows it.
+fn summary(status: &StatusResponse, now: u64, is_verbose: bool) -> Vec<(&'static str, String)> {
     if status.locked {
-        return vec![(
-            "Locked",
-            format!("cofferd {} is waiting for the unlock key", status.version),
-        )];
+        let text = format!("cofferd {} is waiting for the unlock key", status.version);
+        return vec![("Locked", text)];
     }
+    let Some(worker) = &status.worker else { return manager_summary(status, now, is_verbose) };
 
-    let certificate = expiry("node certificate", status.certificate_expiry, now);
-    if let Some(worker) = &status.worker {
-        let manager = if worker.manager_addr.is_empty() { "none" } else { &worker.manager_addr };
-        return vec![
-            ("Cluster", status.cluster_id.clone()),
-            ("Worker", status.node_id.clone()),
-            ("Manager", manager.to_owned()),
-            ("TLS", certificate),
-        ];
-    }
+    let manager = if worker.manager_addr.is_empty() { "none" } else { &worker.manager_addr };
+    vec![
+        ("Cluster", status.cluster_id.clone()),
+        ("Worker", status.node_id.clone()),
+        ("Manager", manager.to_owned()),
+        ("TLS", expiry("node certificate", status.certificate_expiry, now)),
+    ]
+}
 
+fn manager_summary(
+    status: &StatusResponse,
+    now: u64,
+    is_verbose: bool,
+) -> Vec<(&'static str, String)> {
     let StatusResponse { cluster_id, level, term, applied, last, snapshot, .. } = status;
     let contents = match status.nodes {
         // Every cluster has at least one node, so a count of 0 means that this manager has not
         // received the cluster's state yet.
         0 => "not known yet: this manager is still catching up".to_owned(),
-        nodes => {
-            object_counts([status.secrets, status.configs, status.volumes, status.services, nodes])
-        }
+        _ => contents(status),
     };
-
     let [used, budget, free] =
-        [status.memory_used, status.memory_budget, status.disk_free].map(|bytes| bytes >> 20);
+        [status.memory_used, status.memory_budget, status.disk_free].map(|bytes| bytes / MIB);
+    let certificate = expiry("node certificate", status.certificate_expiry, now);
+
     let mut lines = vec![
         ("Cluster", format!("{cluster_id}, feature level {level}")),
         ("Contents", contents),
         ("Backups", backups_text(&status.backups.clone().unwrap_or_default(), now)),
         ("Storage", format!("{used} of {budget} MiB of memory used, {free} MiB free on disk")),
         ("TLS", format!("{certificate}, {}", expiry("root CA", status.root_expiry, now))),
-        (
-            "Raft",
-            format!("term {term}, {applied} of {last} entries applied, snapshot at {snapshot}"),
-        ),
     ];
-
-    if let Some(settings) = &status.settings {
-        let expiry = format_approximate_duration(settings.cert_expiry_secs());
-        let history = settings.task_history_limit();
-        let retention = coffer_core::time::format_duration(settings.keep_deleted_secs());
-        lines.push((
-            "Settings",
-            format!(
-                "certificate expiry {expiry}, task history limit {history}, keep deleted {retention}"
-            ),
-        ));
+    if is_verbose {
+        let log = format!("{applied} of {last} entries applied, snapshot at {snapshot}");
+        lines.push(("Raft", format!("term {term}, {log}")));
     }
-
+    if let Some(settings) = &status.settings {
+        lines.push(("Settings", settings_text(settings)));
+    }
     if status.unlocks_itself {
         lines.push(("Autolock", "on: this manager unlocks itself after a restart".to_owned()));
     } else if status.autolock {
@@ -262,35 +242,39 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     lines
 }
 
+/// Counts the cluster's objects, as in `1 secret, 2 configs, 0 services, 3 nodes`.
+pub(super) fn contents(status: &StatusResponse) -> String {
+    object_counts([status.secrets, status.configs, status.volumes, status.services, status.nodes])
+}
+
+fn settings_text(settings: &ClusterSettings) -> String {
+    let expiry = format_approximate_duration(settings.cert_expiry_secs());
+    let history = settings.task_history_limit();
+    let retention = format_duration(settings.keep_deleted_secs());
+    format!("certificate expiry {expiry}, task history limit {history}, keep deleted {retention}")
+}
+
 /// Lists the controllers, each with its last error.
 fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -> Page {
     if controllers.is_empty() {
-        page.line(
-            Tone::Plain,
-            "This node has no controllers; they run on managers, and only while unlocked.",
-        );
+        let text = "This node has no controllers; they run on managers, and only while unlocked.";
+        page.line(Tone::Plain, text);
         return page;
     }
 
     let header = ["CONTROLLER", "SUCCEEDED", "FAILURES", "NEXT", "FAILED", "ERROR"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
-    let secs = |nanos: i64| u64::try_from(nanos / 1_000_000_000).unwrap_or_default();
-    let ago = |nanos: i64| match secs(nanos) {
-        0 => "-".to_owned(),
-        then => format!("{} ago", format_approximate_duration(now.saturating_sub(then))),
-    };
-
     for controller in controllers {
-        let next = match secs(controller.next_at) {
+        let next = match whole_secs(controller.next_at) {
             0 => "on next change".to_owned(),
             next_at => format!("in {}", format_approximate_duration(next_at.saturating_sub(now))),
         };
         rows.push(vec![
             controller.name.clone(),
-            ago(controller.succeeded_at),
+            age(controller.succeeded_at, now).unwrap_or_else(|| "-".to_owned()),
             controller.failures.to_string(),
             next,
-            ago(controller.failed_at),
+            age(controller.failed_at, now).unwrap_or_else(|| "-".to_owned()),
             out::printable(&controller.failure),
         ]);
     }
@@ -299,29 +283,31 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
     page
 }
 
+/// Formats how long ago something happened. Returns `None` for a time of 0, which means never.
+fn age(time_ns: i64, now_secs: u64) -> Option<String> {
+    match whole_secs(time_ns) {
+        0 => None,
+        secs => Some(format!("{} ago", format_approximate_duration(now_secs.saturating_sub(secs)))),
+    }
+}
+
 /// Describes the backup schedule and the age of the latest backup.
 fn backups_text(backups: &BackupState, now: u64) -> String {
+    let BackupState { dir, keep, every_secs, .. } = backups;
     if backups.is_paused {
-        return format!("paused since the restore; the schedule writes to {}", backups.dir);
+        return format!("paused since the restore; the schedule writes to {dir}");
     }
 
-    let schedule = match backups.every_secs {
-        0 => "not scheduled; see 'coffer cluster update --help'".to_owned(),
-        secs => format!(
-            "every {} to {}, {} kept",
-            format_approximate_duration(secs),
-            backups.dir,
-            backups.keep
-        ),
+    let is_scheduled = *every_secs > 0;
+    let schedule = if is_scheduled {
+        format!("every {} to {dir}, {keep} kept", format_approximate_duration(*every_secs))
+    } else {
+        "not scheduled; see 'coffer cluster update --help'".to_owned()
     };
-    let verified_at = u64::try_from(backups.verified_at / 1_000_000_000).unwrap_or_default();
-    match verified_at {
-        0 if backups.every_secs == 0 => schedule,
-        0 => format!("{schedule}; no backup yet"),
-        verified_at => format!(
-            "{schedule}; last backup {} ago",
-            format_approximate_duration(now.saturating_sub(verified_at))
-        ),
+    match age(backups.verified_at, now) {
+        Some(age) => format!("{schedule}; last backup {age}"),
+        None if is_scheduled => format!("{schedule}; no backup yet"),
+        None => schedule,
     }
 }
 

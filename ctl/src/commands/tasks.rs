@@ -65,13 +65,13 @@ pub(crate) async fn list(
     let client = Client::connect(host).await?;
     let filters = parse_filters(&resolve_nodes(&client, &filter.filters).await?, FILTERS)?;
 
-    let mut rows = Vec::new();
-    let mut errors = Vec::new();
-    let now = clock::now_ns();
     // Indent replaced tasks only in the default table. Other formats get the plain task name.
     let indent = matches!(format, Format::Table);
-    let (TaskScope::Services(references) | TaskScope::Nodes(references)) = scope;
+    let style = RowStyle { now: clock::now_ns(), no_trunc: *no_trunc, indent };
 
+    let mut rows = Vec::new();
+    let mut errors = Vec::new();
+    let (TaskScope::Services(references) | TaskScope::Nodes(references)) = scope;
     for reference in references {
         let tasks = match scope {
             // When listing only IDs, leave out unscheduled tasks, because they have no ID yet.
@@ -84,12 +84,13 @@ pub(crate) async fn list(
         match tasks {
             Ok(mut tasks) => {
                 tasks.retain(|task| matches_filters(&filters, task));
-                rows.extend(task_rows(tasks, &RowStyle { now, no_trunc: *no_trunc, indent }));
+                rows.extend(task_rows(tasks, &style));
             }
             Err(error) => errors.push(error),
         }
     }
 
+    // Leave out the table's header if there is nothing to show but errors.
     if !rows.is_empty() || errors.is_empty() {
         Listing { columns: COLUMNS, rows }.print(&format)?;
     }
@@ -133,6 +134,7 @@ fn placeholder_tasks(service: &Service, tasks: &[Task]) -> Vec<Task> {
         return Vec::new();
     }
 
+    // A slot needs no new task if it has one that should be running, or one that is done for good.
     let mut seen = BTreeSet::new();
     let mut occupied = BTreeSet::new();
     for task in tasks {
@@ -144,17 +146,17 @@ fn placeholder_tasks(service: &Service, tasks: &[Task]) -> Vec<Task> {
         }
     }
 
-    let task = |slot| Task {
+    let placeholder = Task {
         id: "-".to_owned(),
         service_name: spec.name.to_string(),
-        slot,
         state: TaskState::Pending.number(),
         desired_state: TaskState::Running.number(),
         error: service.blocker.clone(),
         command: command_line(spec),
         ..Task::default()
     };
-    (1..=spec.replicas).filter(|slot| !occupied.contains(slot)).map(task).collect()
+    let vacant = (1..=spec.replicas).filter(|slot| !occupied.contains(slot));
+    vacant.map(|slot| Task { slot, ..placeholder.clone() }).collect()
 }
 
 fn matches_filters(filters: &KeyValueFilters, task: &Task) -> bool {
@@ -171,6 +173,12 @@ struct RowStyle {
     now: i64,
     no_trunc: bool,
     indent: bool,
+}
+
+impl RowStyle {
+    fn truncate(&self, text: &str, max: usize) -> String {
+        if self.no_trunc { text.to_owned() } else { table::ellipsis(text, max) }
+    }
 }
 
 /// Builds rows sorted by service and slot. Within a slot, the current task comes first, followed by
@@ -198,27 +206,15 @@ fn order_in_service(task: &Task) -> impl Ord {
 }
 
 fn row(task: &Task, name: String, style: &RowStyle) -> Row {
-    let truncate =
-        |text: &str, max| if style.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
-
-    // Never truncate a pending task's reason, since it tells the user what to fix.
-    let error = task.error.strip_prefix(&format!("{START_FAILED}: ")).unwrap_or(&task.error);
-    let error = match task.current() {
-        TaskState::Pending => error.to_owned(),
-        TaskState::Rejected | TaskState::Running => truncate(error, SHORT_REASON),
-        _ => truncate(error, SHORT_ERROR),
-    };
-
     let state = task.current().display_name();
-    let state = match task.status_at {
+    let state_and_age = match task.status_at {
         // The time of the last state change is unknown.
         0 => state.to_owned(),
         status_at => format!("{state} {}", human::age(style.now, status_at).to_lowercase()),
     };
-
     let command = match task.command.as_str() {
         "" => UNKNOWN_COMMAND.to_owned(),
-        command => quoted(&truncate(command, SHORT_COMMAND)),
+        command => quoted(&style.truncate(command, SHORT_COMMAND)),
     };
 
     let container = task.container.clone().and_then(|container| decode_container(container).ok());
@@ -232,12 +228,24 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
         command,
         task.node_hostname.clone(),
         task.desired().display_name().to_owned(),
-        state,
-        if error.is_empty() { error } else { quoted(&error) },
+        state_and_age,
+        error_cell(task, style),
         ports.collect::<Vec<_>>().join(","),
-        container.map_or_else(String::new, |container| container.id),
+        container.map_or_default(|container| container.id),
     ];
     Row { cells, labels: Labels::new(), mark: "" }
+}
+
+/// Formats a task's error, giving more room to the errors that tell the user what to fix.
+fn error_cell(task: &Task, style: &RowStyle) -> String {
+    // The state column already says that the task did not start.
+    let error = task.error.strip_prefix(&format!("{START_FAILED}: ")).unwrap_or(&task.error);
+    match task.current() {
+        _ if error.is_empty() => String::new(),
+        TaskState::Pending => quoted(error),
+        TaskState::Rejected | TaskState::Running => quoted(&style.truncate(error, SHORT_REASON)),
+        _ => quoted(&style.truncate(error, SHORT_ERROR)),
+    }
 }
 
 #[cfg(test)]

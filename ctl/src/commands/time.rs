@@ -1,6 +1,7 @@
 //! `coffer cluster time`: shows the cluster's time, sets it back, or ends a hold.
 
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use coffer_core::number::saturate;
 use coffer_core::time::{Timestamp, format_approximate_duration};
@@ -25,6 +26,7 @@ enum SetBackError {
     Canceled,
 }
 
+/// Shows the cluster's time, unless a flag asks to change it.
 pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let time = client.call(api::cluster::TIME, TimeRequest { change: None }).await?;
@@ -33,10 +35,10 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
         return set_back(host, &client, &time, args.yes).await;
     }
 
-    if args.end_hold && time.hold_since.is_none() {
-        return Ok(out::line("There is no hold.")?);
-    }
     if args.end_hold {
+        if time.hold_since.is_none() {
+            return Ok(out::line("There is no hold.")?);
+        }
         let change = Some(Change::EndHold(true));
         client.call(api::cluster::TIME, TimeRequest { change }).await?;
         return Ok(out::line("The hold has ended. Whatever has expired can now be deleted.")?);
@@ -78,10 +80,8 @@ async fn set_back(
 
 fn summary(time: &TimeResponse) -> String {
     let lead = if time.is_ahead {
-        format!(
-            ", {} ahead of the clocks",
-            format_approximate_duration(time.now.abs_diff(time.clocks) / 1_000_000_000)
-        )
+        let lead_secs = Duration::from_nanos(time.now.abs_diff(time.clocks)).as_secs();
+        format!(", {} ahead of the clocks", format_approximate_duration(lead_secs))
     } else {
         String::new()
     };
@@ -89,11 +89,8 @@ fn summary(time: &TimeResponse) -> String {
         None => "none".to_owned(),
         Some(since) if time.is_ahead => format!("since {}, until the time is right", date(since)),
         Some(since) => {
-            format!(
-                "since {}, for another {}",
-                date(since),
-                format_approximate_duration(time.hold_left_secs)
-            )
+            let left = format_approximate_duration(time.hold_left_secs);
+            format!("since {}, for another {left}", date(since))
         }
     };
     format!("Cluster  {}{lead}\nClocks   {}\nHold     {hold}", date(time.now), date(time.clocks))

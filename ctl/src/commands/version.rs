@@ -31,8 +31,8 @@ pub(crate) async fn show(
     format: JsonArgs,
 ) -> Result<(), Failure> {
     let client = Component { version: env!("CARGO_PKG_VERSION").to_owned() };
-    let server = timeout(TIMEOUT, Box::pin(server_version(selection))).await;
-    let server = server.unwrap_or_else(|_| Err("cofferd did not respond".to_owned()));
+    let response = timeout(TIMEOUT, Box::pin(server_version(selection))).await;
+    let server = response.unwrap_or_else(|_| Err("cofferd did not respond".to_owned()));
     if check && let Err(error) = server {
         return Err(Failure::new(error));
     }
@@ -42,6 +42,7 @@ pub(crate) async fn show(
         let server = server.as_ref().ok();
         return Ok(out::line(json!({ "Client": client, "Server": server, "ServerError": error }))?);
     }
+
     out::line(format_args!("Client:\n Version:  {}\n\nServer:", client.version))?;
     match server {
         Ok(server) => Ok(out::line(format_args!(" Version:  {}", server.version))?),

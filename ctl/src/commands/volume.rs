@@ -73,24 +73,25 @@ pub(super) fn placement(
         .then_some(VolumePlacement { nodes, constraints })
 }
 
+/// Creates a volume, and waits until its nodes have the files.
 async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let CreateVolumeArgs { name, secrets, configs, certificates, ca, wait, .. } = args;
     ServiceName::parse(&name)?;
     service::refuse_duplicates(&secrets, &configs)?;
     // In a volume, secrets and configs share one directory, so their file names must not collide.
     grant::refuse_duplicates(Class::Config, &[secrets.as_slice(), configs.as_slice()].concat())?;
-    let mut contents = TaskSpec { certificates, has_roots: ca, ..TaskSpec::default() };
+
     let client = Client::connect(host).await?;
+    let mut contents = TaskSpec { certificates, has_roots: ca, ..TaskSpec::default() };
     service::grant_files(&client, &mut contents, [secrets, configs]).await?;
     contents.environment.has_variables = args.env;
     following::follow(&client, &mut contents, &args.follow).await?;
 
     let spec =
         VolumeSpec { placement: placement(args.placement), ..encode_volume(&name, &contents) };
+    let find = async || compare(&client, &spec).await;
     let create = async || Ok(client.create_volume(spec.clone()).await?);
-    args.if_missing
-        .ensure(format!("volume {name}"), async || compare(&client, &spec).await, create)
-        .await?;
+    args.if_missing.ensure(format!("volume {name}"), find, create).await?;
 
     out::line(&name)?;
     let volume = wait_for_nodes(&client, wait, &name).await?;
@@ -101,95 +102,118 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Compares `spec` with the existing volume of that name, if there is one.
 async fn compare(client: &Client, spec: &VolumeSpec) -> Result<Option<Existing<()>>, Failure> {
+    // A name can also be the start of another volume's ID.
     let volume = found(client.inspect_volume(&spec.name).await)?;
     let Some(volume) = volume.filter(|volume| show::name_of(volume) == spec.name) else {
         return Ok(None);
     };
 
     let stored = volume.spec.unwrap_or_default();
-    let listed = stored.placement.clone().unwrap_or_default().nodes;
+    let stored_ids = stored.placement.clone().unwrap_or_default().nodes;
     let mut settings =
         compare_specs(&decode_volume(stored)?.into(), &decode_volume(spec.clone())?.into());
 
     // Without a placement, a volume goes to the cluster's only node.
-    let mut ids = Vec::new();
-    for reference in
-        spec.placement.clone().map_or_else(|| vec!["self".to_owned()], |placement| placement.nodes)
-    {
-        let reference = client.resolve_self(&reference).await?;
-        let named =
-            volume.nodes.iter().find(|node| node.hostname == reference).map(|node| &node.id);
-        let id = named.or_else(|| listed.iter().find(|id| id.starts_with(&reference)));
-        ids.push(id.cloned().unwrap_or(reference));
+    let only_self = vec!["self".to_owned()];
+    let references = spec.placement.as_ref().map_or(&only_self, |placement| &placement.nodes);
+
+    // The volume stores IDs, but the user may have typed a hostname or the start of an ID.
+    let mut requested_ids = Vec::new();
+    for reference in references {
+        let reference = client.resolve_self(reference).await?;
+        let by_name = volume.nodes.iter().find(|node| node.hostname == reference);
+        let by_prefix = stored_ids.iter().find(|id| id.starts_with(&reference));
+        let id = by_name.map(|node| &node.id).or(by_prefix).unwrap_or(&reference);
+        requested_ids.push(id.clone());
     }
 
-    settings.push(("nodes", is_same_set(&ids, &listed)));
+    settings.push(("nodes", is_same_set(&requested_ids, &stored_ids)));
     Ok(Some(Existing { result: (), settings }))
 }
 
+/// Changes a volume, and waits until its nodes have the new files.
 async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let Volume { spec, version_index, is_hidden, nodes, .. } =
-        client.inspect_volume(&args.reference).await?;
-    let spec = spec.unwrap_or_default();
-    let name = spec.name.clone();
-    if is_hidden {
+    let volume = client.inspect_volume(&args.reference).await?;
+    let stored = volume.spec.clone().unwrap_or_default();
+    let name = stored.name.clone();
+    if volume.is_hidden {
         return Err(Failure::new(format_args!(
             "you may not read or change volume {name}: ask for the role deployer on that name and on its secrets and configs"
         )));
     }
 
-    let mut placement = placement(args.placement).or_else(|| spec.placement.clone());
+    let mut placement = placement(args.placement).or_else(|| stored.placement.clone());
     if !args.node_add.is_empty() || !args.node_rm.is_empty() {
-        let listed = &mut placement.get_or_insert_default().nodes;
-        change_nodes(&client, &name, listed, &nodes, [args.node_add, args.node_rm]).await?;
+        let ids = &mut placement.get_or_insert_default().nodes;
+        change_nodes(&client, &volume, ids, args.node_add, &args.node_rm).await?;
     }
 
-    let mut contents = TaskSpec::clone(&ServiceSpec::from(decode_volume(spec)?).task);
-    for (class, removed) in [(Class::Secret, &args.secret_rm), (Class::Config, &args.config_rm)] {
-        let granted: Vec<_> = contents.files_of(class).map(|grant| grant.name.folded()).collect();
-        let missing =
-            removed.iter().find(|text| !granted.contains(&Folded::of(grant::split_field(text).0)));
-        if let Some(missing) = missing {
-            return Err(Failure::new(format_args!(
-                "volume {name} has no {class} {missing}: see 'coffer volume inspect --pretty {name}'"
-            )));
-        }
-    }
-
+    let mut contents = TaskSpec::clone(&ServiceSpec::from(decode_volume(stored)?).task);
+    require_granted(&name, &contents, Class::Secret, &args.secret_rm)?;
+    require_granted(&name, &contents, Class::Config, &args.config_rm)?;
     let added = [args.secret_add, args.config_add];
     service::change_files(&client, &mut contents, [&args.secret_rm, &args.config_rm], added)
         .await?;
     args.certificates.apply(&mut contents.certificates, None)?;
+    contents.has_roots = args.ca.unwrap_or(contents.has_roots);
 
+    // `follow` depends on `has_variables`, so set that first.
     following::unfollow(&mut contents.environment, &args.unfollow)?;
     contents.environment.has_variables = args.env.unwrap_or(contents.environment.has_variables);
     following::follow(&client, &mut contents, &args.follow).await?;
     if args.env == Some(false) {
         contents.grants.iter_mut().for_each(|grant| grant.variable = None);
     }
-    contents.has_roots = args.ca.unwrap_or(contents.has_roots);
 
     let spec = VolumeSpec { placement, ..encode_volume(&name, &contents) };
-    client.update_volume(spec, version_index, args.force).await?;
-
-    // These requests only name the volume, and leave its contents alone.
-    let spec = Some(VolumeSpec { name: name.clone(), ..VolumeSpec::default() });
-    let unchanged = UpdateVolumeRequest { spec, ..Default::default() };
-    if args.skip_failing {
-        let request = UpdateVolumeRequest { skip_failing: true, ..unchanged.clone() };
-        client.call(api::volumes::UPDATE_VOLUME, request).await?;
-    }
-    if let Some(holder) = args.leave_stopped {
-        let request = UpdateVolumeRequest { leave_stopped: holder, ..unchanged };
-        client.call(api::volumes::UPDATE_VOLUME, request).await?;
-    }
+    client.update_volume(spec, volume.version_index, args.force).await?;
+    pass_over_holders(&client, &name, args.skip_failing, args.leave_stopped).await?;
 
     out::line(&args.reference)?;
-    let volume = wait_for_nodes(&client, args.wait, &name).await?;
+    let updated = wait_for_nodes(&client, args.wait, &name).await?;
     if args.env == Some(true) && !args.wait.quiet {
-        out::line(show::usage(&volume))?;
+        out::line(show::usage(&updated))?;
+    }
+    Ok(())
+}
+
+/// Fails if the user wants to remove a secret or config that the volume does not have.
+fn require_granted(
+    name: &str,
+    contents: &TaskSpec,
+    class: Class,
+    removed: &[String],
+) -> Result<(), Failure> {
+    for text in removed {
+        let (source, _field) = grant::split_field(text);
+        if !contents.files_of(class).any(|grant| grant.name.folded() == Folded::of(source)) {
+            return Err(Failure::new(format_args!(
+                "volume {name} has no {class} {text}: see 'coffer volume inspect --pretty {name}'"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Sends `--skip-failing` and `--leave-stopped`, in requests that leave the volume's contents alone.
+async fn pass_over_holders(
+    client: &Client,
+    name: &str,
+    skip_failing: bool,
+    leave_stopped: Option<String>,
+) -> Result<(), CallError> {
+    let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
+    let unchanged = UpdateVolumeRequest { spec, ..Default::default() };
+    if skip_failing {
+        let request = UpdateVolumeRequest { skip_failing, ..unchanged.clone() };
+        client.call(api::volumes::UPDATE_VOLUME, request).await?;
+    }
+    if let Some(leave_stopped) = leave_stopped {
+        let request = UpdateVolumeRequest { leave_stopped, ..unchanged };
+        client.call(api::volumes::UPDATE_VOLUME, request).await?;
     }
     Ok(())
 }
@@ -198,34 +222,37 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
 /// nodes.
 async fn change_nodes(
     client: &Client,
-    name: &str,
-    listed: &mut Vec<String>,
-    nodes: &[VolumeNode],
-    [added, removed]: [Vec<String>; 2],
+    volume: &Volume,
+    ids: &mut Vec<String>,
+    added: Vec<String>,
+    removed: &[String],
 ) -> Result<(), Failure> {
-    if listed.is_empty() {
+    let name = show::name_of(volume);
+    if ids.is_empty() {
         return Err(Failure::new(format_args!(
             "volume {name} has no list of nodes: it is on all of them, or on all that match its constraints. To name its nodes instead, use --node"
         )));
     }
 
     for typed in removed {
-        let reference = client.resolve_self(&typed).await?;
-        let matching = nodes.iter().filter(|node| node.hostname == reference);
-        let id = match matching.collect::<Vec<_>>()[..] {
-            [node] if !listed.contains(&reference) => &node.id,
+        // An ID takes precedence over a hostname, which counts only if exactly one node has it.
+        let reference = client.resolve_self(typed).await?;
+        let by_name: Vec<_> =
+            volume.nodes.iter().filter(|node| node.hostname == reference).collect();
+        let id = match by_name[..] {
+            [node] if !ids.contains(&reference) => &node.id,
             _ => &reference,
         };
-        let Some(index) = listed.iter().position(|listed| listed == id) else {
+        let Some(index) = ids.iter().position(|listed| listed == id) else {
             return Err(Failure::new(format_args!(
                 "volume {name} is not on {typed}, or on two nodes of that name: see 'coffer volume inspect {name}'"
             )));
         };
-        listed.remove(index);
+        ids.remove(index);
     }
 
-    listed.extend(added);
-    if listed.is_empty() {
+    ids.extend(added);
+    if ids.is_empty() {
         return Err(Failure::new(format_args!(
             "volume {name} would have no node left: to remove it, run 'coffer volume rm {name}'"
         )));
@@ -239,39 +266,11 @@ pub(super) async fn wait_for_nodes(
     wait: VolumeWaitArgs,
     name: &str,
 ) -> Result<Volume, Failure> {
-    let is_pending = |volume: &Volume| {
-        volume
-            .nodes
-            .iter()
-            .any(|node| matches!(node.state(), VolumeState::Updating | VolumeState::Removing))
-    };
-    let summary = |volume: &Volume| {
-        format!("Volume {name} is ready on {} of {} nodes.", volume.ready_nodes, volume.total_nodes)
-    };
-
-    let mut changes = client.watch_volume(name).await?;
-    let mut volume = changes.changed().await?;
-    let mut deadline = Instant::now() + STALL_TIMEOUT;
-    let mut max_ready = 0;
-    let mut progress = ProgressLine::on_stdout();
-
-    while !wait.detach && is_pending(&volume) {
-        if !wait.quiet && progress.is_on_terminal() {
-            progress.show(&summary(&volume))?;
-        }
-
-        let Ok(next) = timeout_at(deadline, changes.changed()).await else { break };
-        volume = next?;
-        if volume.ready_nodes > max_ready {
-            max_ready = volume.ready_nodes;
-            deadline = Instant::now() + STALL_TIMEOUT;
-        }
-    }
-    drop(progress);
-
+    let volume = watch_nodes(client, wait, name).await?;
     for warning in &volume.warnings {
         out::notice("warning: ", warning);
     }
+
     if volume.total_nodes == 0 {
         out::error_line(format_args!(
             "warning: no node matches the constraints, so volume {name} is not available yet. To \
@@ -279,16 +278,49 @@ pub(super) async fn wait_for_nodes(
         ));
     } else if !wait.detach {
         if !wait.quiet {
-            out::progress(summary(&volume))?;
+            out::progress(readiness(name, &volume))?;
         }
         show::warn_about_nodes(&volume);
-        if volume.state() == VolumeState::Failed || is_pending(&volume) {
+        if volume.state() == VolumeState::Failed || has_pending_node(&volume) {
             return Err(Failure::new(format_args!(
                 "the change was saved, and the nodes keep trying: see 'coffer volume inspect --pretty {name}'"
             )));
         }
     }
     Ok(volume)
+}
+
+/// Returns the volume once no node is pending, or once none has become ready for `STALL_TIMEOUT`.
+async fn watch_nodes(client: &Client, wait: VolumeWaitArgs, name: &str) -> Result<Volume, Failure> {
+    let mut changes = client.watch_volume(name).await?;
+    let mut volume = changes.changed().await?;
+    let mut deadline = Instant::now() + STALL_TIMEOUT;
+    let mut max_ready = 0;
+    let mut progress = ProgressLine::on_stdout();
+
+    while !wait.detach && has_pending_node(&volume) {
+        if !wait.quiet && progress.is_on_terminal() {
+            progress.show(&readiness(name, &volume))?;
+        }
+
+        let Ok(next) = timeout_at(deadline, changes.changed()).await else { break };
+        volume = next?;
+        // Only a new maximum counts as progress, so that a flapping node cannot extend the wait.
+        if volume.ready_nodes > max_ready {
+            max_ready = volume.ready_nodes;
+            deadline = Instant::now() + STALL_TIMEOUT;
+        }
+    }
+    Ok(volume)
+}
+
+fn has_pending_node(volume: &Volume) -> bool {
+    let mut states = volume.nodes.iter().map(VolumeNode::state);
+    states.any(|state| matches!(state, VolumeState::Updating | VolumeState::Removing))
+}
+
+fn readiness(name: &str, volume: &Volume) -> String {
+    format!("Volume {name} is ready on {} of {} nodes.", volume.ready_nodes, volume.total_nodes)
 }
 
 /// Waits until a volume's containers and units have its newest files and variables.
@@ -301,13 +333,13 @@ pub(super) async fn wait_for_holders(
     let mut progress = ProgressLine::on_stderr();
     loop {
         let awaited = match client.inspect_volume(id).await {
+            Ok(volume) if let Some(awaited) = first_awaited(&volume, goal)? => awaited,
             Ok(volume) => {
-                let Some(text) = first_awaited(&volume, goal)? else {
-                    drop(progress);
-                    return show::print_outcome(&volume);
-                };
-                text
+                // Erase the progress line first.
+                drop(progress);
+                return show::print_outcome(&volume);
             }
+            // The change has been saved, so keep waiting through an outage.
             Err(CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
                 "the managers".to_owned()
             }
@@ -319,6 +351,7 @@ pub(super) async fn wait_for_holders(
             return Err(Failure::new(format_args!("the change was saved, but is still {text}")));
         }
 
+        // Like any write to standard error, this must not end the wait if it fails.
         progress.show(&text).ok();
         sleep(HOLDER_CHECK_INTERVAL).await;
     }

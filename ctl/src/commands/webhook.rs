@@ -31,9 +31,12 @@ pub(super) async fn run(host: &Host, command: WebhookCommand) -> Result<(), Fail
     }
 }
 
+/// Sets the webhook, and prints its signing key if the cluster generated one.
 async fn set(host: &Host, args: SetWebhookArgs) -> Result<(), Failure> {
     let key = args.key_file.map(|path| read(&path, "--key-file")).transpose()?;
     let ca = args.ca.map(|path| read(&path, "--ca")).transpose()?.unwrap_or_default();
+
+    // The URL may contain a token. Refuse one that was passed in place of a file's name.
     let url = match args.url_file {
         Some(path) if !path.to_string_lossy().contains("://") => read(&path, "the URL's file")?,
         None if io::stdin().is_terminal() => trimmed(&prompt::ask_once("Webhook URL: ")?),

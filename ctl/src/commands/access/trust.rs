@@ -107,7 +107,7 @@ async fn add(
     if let Some(binding) = &binding {
         // Ignore errors from this dry run. A new token can be shown only once, and failing now
         // would lose it.
-        let reach = client.grant(binding, true).await.as_ref().map_or_default(match_summary);
+        let reach = client.preview_grant(binding).await.as_ref().map_or_default(match_summary);
         lines.push(format!("{name} is {}. {reach}", display::format_binding(binding)));
     } else if existing.is_none() {
         lines.push(format!("To grant {name} a role: coffer access grant {name} ROLE NAMES"));
