@@ -407,7 +407,9 @@ fn call_error_from_status(host: &Host, status: &Status) -> CallError {
 
     // From a remote manager, `Unauthenticated` means that the session is no longer valid. On the
     // local socket it means that the unlock key was wrong, so it is reported like any other error.
-    if let Some(context) = host.context().filter(|_| status.code() == Code::Unauthenticated) {
+    if status.code() == Code::Unauthenticated
+        && let Some(context) = host.context()
+    {
         return logged_out_error(context);
     }
 
@@ -439,6 +441,7 @@ fn transport_error(host: &Host, error: &(dyn std::error::Error + 'static)) -> Ca
     CallError::Broken { host: host.clone(), reason }
 }
 
+/// Converts flags to a change of settings. A setting whose flag was not passed is left out.
 fn cluster_settings(args: &ClusterSettingsArgs) -> v1::ClusterSettings {
     v1::ClusterSettings {
         task_history_limit: args.task_history_limit,
@@ -449,18 +452,19 @@ fn cluster_settings(args: &ClusterSettingsArgs) -> v1::ClusterSettings {
             consul_addr: args.consul_addr.clone(),
             dns_addr: args.dns_addr.clone(),
             sets_names: !args.api_name.is_empty(),
-            names: if args.api_name == ["none"] { Vec::new() } else { args.api_name.clone() },
+            names: list_unless_none(&args.api_name),
             secrets: None,
             sets_balancers: !args.load_balancer.is_empty(),
-            balancers: if args.load_balancer == ["none"] {
-                Vec::new()
-            } else {
-                args.load_balancer.clone()
-            },
+            balancers: list_unless_none(&args.load_balancer),
             min_tls: args.min_tls.clone(),
         }),
         ..v1::ClusterSettings::default()
     }
+}
+
+/// Returns the values of a repeatable flag, for which the single value `none` clears the list.
+fn list_unless_none(values: &[String]) -> Vec<String> {
+    if values == ["none"] { Vec::new() } else { values.to_vec() }
 }
 
 /// Validates an `init` response, and extracts the unlock key if autolock was requested.

@@ -44,19 +44,23 @@ const KINDS: [(&str, Kind); 8] = [
 pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Completion {
     let Some((last, before)) = command_line.split_last() else { return Completion::Other };
 
+    // Find the innermost subcommand, and count the positional arguments that it already has.
     let mut command = root;
-    let mut position = 1;
+    let mut position = 0;
     let mut words = before.iter();
     while let Some(word) = words.next() {
         if word == "--" {
             return Completion::Other;
         }
         if let Some(option) = find_option(command, root, word) {
-            if option.get_action().takes_values() && !word.contains('=') && words.next().is_none() {
+            // Skip the option's value. If there is none yet, it is the word to complete.
+            let needs_value = option.get_action().takes_values() && !word.contains('=');
+            if needs_value && words.next().is_none() {
                 return complete_value(option);
             }
         } else if let Some(subcommand) = command.find_subcommand(word) {
-            (command, position) = (subcommand, 1);
+            command = subcommand;
+            position = 0;
         } else if !word.starts_with('-') {
             position += 1;
         }
@@ -71,15 +75,14 @@ pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Com
         return Completion::Words(names);
     }
 
-    let subcommand = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
-    let inner: Vec<_> = subcommand.map(|inner| inner.get_name().to_owned()).collect();
-    if !inner.is_empty() {
-        return Completion::Words(inner);
+    let subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    let names: Vec<_> = subcommands.map(|subcommand| subcommand.get_name().to_owned()).collect();
+    if !names.is_empty() {
+        return Completion::Words(names);
     }
 
     // The last positional argument absorbs any remaining words.
-    let count = command.get_positionals().count().max(1);
-    let arg = command.get_positionals().nth(position.min(count) - 1);
+    let arg = command.get_positionals().nth(position).or_else(|| command.get_positionals().last());
     arg.map_or(Completion::Other, complete_value)
 }
 

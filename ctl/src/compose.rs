@@ -13,11 +13,11 @@ mod yaml_node;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use coffer_core::service::Volume;
 use serde_json::{Map, Value};
 
 use crate::client::Labels;
 use crate::limits::COMPOSE_BYTES_MAX;
-use container::TopLevelResources;
 use network::Networks;
 pub(crate) use service::StackService;
 pub(crate) use value::{Source, StackValue};
@@ -45,6 +45,15 @@ pub(crate) struct StackContext<'a> {
     /// The stack's name.
     pub(crate) stack: &'a str,
     pub(crate) variables: &'a dyn Fn(&str) -> Option<String>,
+}
+
+/// The stack's context, and the top-level objects that its services can refer to by key.
+struct TopLevel<'a> {
+    context: &'a StackContext<'a>,
+    secrets: &'a [StackValue],
+    configs: &'a [StackValue],
+    volumes: BTreeMap<String, Volume>,
+    networks: Networks,
 }
 
 /// A parsed stack, with its objects in file order.
@@ -115,18 +124,33 @@ pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack
     let mut warnings = Vec::new();
     let networks = root.or_default("networks", YamlNode::members)?;
     let networks = Networks::read(networks, context.stack, &mut warnings)?;
-    let mut top_level = TopLevelResources { volumes: BTreeMap::new(), networks };
+    let mut volumes = BTreeMap::new();
     for (key, node) in root.or_default("volumes", YamlNode::members)? {
-        top_level.volumes.insert(key.to_owned(), container::volume(key, &node, context)?);
+        volumes.insert(key.to_owned(), container::volume(key, &node, context)?);
     }
 
+    let top_level = TopLevel { context, secrets: &secrets, configs: &configs, volumes, networks };
     let mut services = Vec::new();
     for (key, node) in root.or_default("services", YamlNode::members)? {
-        let declared = [&secrets[..], &configs[..]];
-        services.push(service::read(key, &node, (declared, &top_level), context, &mut warnings)?);
+        services.push(service::read(key, &node, &top_level, &mut warnings)?);
     }
 
     Ok(Stack { services, secrets, configs, warnings })
+}
+
+/// Returns the name of a top-level object that is marked as `external`, or `None` if the stack owns
+/// the object. `name` is the value of its `name` key.
+fn external_name(
+    key: &str,
+    node: &YamlNode<'_>,
+    name: Option<&str>,
+) -> Result<Option<String>, ComposeError> {
+    match node.member("external") {
+        // The legacy syntax is `external: { name: ... }`.
+        Some(external) if let Some(name) = external.member("name") => name.text().map(Some),
+        Some(external) if external.boolean()? => Ok(Some(name.unwrap_or(key).to_owned())),
+        _ => Ok(None),
+    }
 }
 
 /// Parses an object's labels and adds the stack label.

@@ -36,16 +36,17 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
         return Err(EnvFileError::TooLarge(file));
     }
 
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    // Editors on Windows may start a file with a byte order mark.
+    let lines = text.strip_prefix('\u{feff}').unwrap_or(&text).lines();
     let mut variables = Vec::new();
-    for (text, line) in text.lines().map(str::trim_start).zip(1..) {
-        if text.is_empty() || text.starts_with('#') {
+    for (number, line) in (1..).zip(lines.map(str::trim_start)) {
+        if line.is_empty() || line.starts_with('#') {
             continue;
         }
 
-        let (name, value) = parse_variable(text);
+        let (name, value) = parse_variable(line);
         if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(EnvFileError::Name { file, line });
+            return Err(EnvFileError::Name { file, line: number });
         }
         variables.push((name, value));
     }

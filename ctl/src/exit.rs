@@ -145,8 +145,8 @@ fn usage_error(text: &str, usage: &str) -> String {
     format!("{}\n\n{}\n\nFor more information, try '--help'.", message.trim_end(), usage.trim_end())
 }
 
-/// Names the right command when the user types a verb of Vault's or Doppler's that is no alias.
-/// Clap only compares spellings, so it would suggest `edit` for `set`.
+/// Suggests our commands when the user types a verb from Vault or Doppler that we do not have. Clap
+/// only compares spellings, so it would suggest `edit` for `set`.
 fn suggest_for_foreign_verb(error: &mut clap::Error) {
     let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
@@ -160,17 +160,18 @@ fn suggest_for_foreign_verb(error: &mut clap::Error) {
         _ => return,
     };
 
-    // At the top, the verb can only be about secrets.
-    let mut parent = invoked_command();
-    if let Some(secret) = parent.find_subcommand("secret").filter(|_| parent.get_name() == "coffer")
-    {
-        parent = secret.clone();
-    }
+    // Directly after `coffer`, such a verb can only be about secrets.
+    let invoked = invoked_command();
+    let parent = match invoked.find_subcommand("secret") {
+        Some(secret) if invoked.get_name() == "coffer" => secret,
+        _ => &invoked,
+    };
     let path = parent.get_bin_name().unwrap_or_default();
-    let exists = |name: &str| name.starts_with('-') || parent.find_subcommand(name).is_some();
 
-    let meanings = meanings.iter().filter(|(name, _)| exists(name));
-    let tips = meanings.map(|(name, purpose)| format!("to {purpose}, use '{path} {name}'").into());
+    let tips = meanings
+        .iter()
+        .filter(|(name, _)| *name == "--help" || parent.find_subcommand(name).is_some())
+        .map(|(name, purpose)| format!("to {purpose}, use '{path} {name}'").into());
     error.remove(ContextKind::SuggestedSubcommand);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.collect()));
 }

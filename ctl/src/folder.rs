@@ -72,8 +72,9 @@ fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, DirError> {
             continue;
         }
 
-        let name = entry.file_name().into_string();
-        files.push((name.map_err(|_| DirError::Name(entry.path()))?, metadata.len()));
+        let name = entry.file_name().into_string().map_err(|_| DirError::Name(entry.path()))?;
+        files.push((name, metadata.len()));
+        // Stop early, rather than list a huge directory that is refused anyway.
         if files.len() > BATCH_MAX {
             return Err(DirError::TooMany { dir: dir.to_owned(), count: files.len() });
         }

@@ -14,7 +14,7 @@ use coffer_core::service::{self, Grant, RawFileOptions};
 use coffer_core::words;
 
 /// A parsed `--secret` or `--config` value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GrantRequest {
     pub(crate) source: String,
     pub(crate) target: String,
@@ -38,11 +38,9 @@ impl GrantRequest {
     ) -> Result<Grant, service::GrantError> {
         let Self { target, uid, gid, mode, version, variable, .. } = self;
         let file = RawFileOptions { target, uid, gid, mode: *mode, version };
-        let variable = variable.clone();
-        let field = self.field.clone();
         Ok(Grant {
-            variable,
-            field,
+            variable: variable.clone(),
+            field: self.field.clone(),
             is_delivery_only: self.is_delivery_only,
             ..Grant::parse(class, object, file)?
         })
@@ -92,21 +90,13 @@ pub(crate) fn parse_config(text: &str) -> Result<GrantRequest, GrantError> {
 }
 
 fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
-    let mut request = GrantRequest {
-        source: String::new(),
-        target: String::new(),
-        uid: String::new(),
-        gid: String::new(),
-        mode: MODE_DEFAULT,
-        version: String::new(),
-        variable: None,
-        field: None,
-        is_delivery_only: false,
-    };
+    let mut request = GrantRequest { mode: MODE_DEFAULT, ..GrantRequest::default() };
 
+    // A path may contain `=` and `,` without being a list of fields.
     if text.contains(['=', ',']) && !is_path(text) {
-        words::split(text, '"', |c| c == ',')
-            .try_for_each(|field| read_field(class, &mut request, field))?;
+        for field in words::split(text, '"', |c| c == ',') {
+            read_field(class, &mut request, field)?;
+        }
     } else {
         text.clone_into(&mut request.source);
     }
@@ -115,19 +105,19 @@ fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError>
         if version.is_empty() {
             return Err(GrantError::VersionMissing(request.source));
         }
-        (request.source, request.version) = (name.to_owned(), version.to_owned());
+        request.version = version.to_owned();
+        request.source.truncate(name.len());
     }
     if request.source.is_empty() {
         return Err(GrantError::SourceMissing);
     }
 
-    if let Some(field) = request.field.as_ref().filter(|_| request.target.is_empty()) {
-        request.target = default_field_target(field)?;
-    }
     if request.target.is_empty() {
-        request.target = last_segment(&request.source);
+        request.target = match &request.field {
+            Some(field) => default_field_target(field)?,
+            None => last_segment(&request.source),
+        };
     }
-
     Ok(request)
 }
 

@@ -41,26 +41,27 @@ use crate::exit::Failure;
 
 /// Runs the command in this process's arguments.
 pub fn main() -> ExitCode {
+    let words: Vec<_> = std::env::args_os().collect();
+
+    // When Docker runs us as its container runtime, the arguments are runc's and bypass clap.
     #[cfg(target_os = "linux")]
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|word| word == commands::volume::setup::RUNTIME_COMMAND)
+    if let [_, command, runtime_args @ ..] = words.as_slice()
+        && command == commands::volume::setup::RUNTIME_COMMAND
     {
-        let args: Vec<_> = std::env::args_os().skip(2).collect();
-        out::error_line(coffer_oci_runtime::exec(&args));
+        out::error_line(coffer_oci_runtime::exec(runtime_args));
         return ExitCode::FAILURE;
     }
-    let (command, choice) = match args::parse(std::env::args_os()) {
+
+    let (command, selection) = match args::parse(words) {
         Ok(parsed) => parsed,
         Err(error) => return exit::handle_clap_error(error),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = match runtime {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return exit::report(Err(Failure::startup(error))),
     };
 
-    let result = runtime.block_on(commands::run(command, &choice));
+    let result = runtime.block_on(commands::run(command, &selection));
     // A thread may still be blocked on a standard stream.
     runtime.shutdown_background();
     exit::report(result)

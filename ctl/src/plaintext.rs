@@ -70,11 +70,13 @@ impl Plaintext {
             Self::read(class, &file_name, || File::open(path))
         };
 
+        // Unlike the secrets that Docker knows, one whose name is a path may be empty.
         if matches!(value, Err(ReadError::Empty(_))) && class.is_secret() && name.contains('/') {
             out::error_line(format_args!("warning: the value of {name} is empty"));
             return Ok(Self::none());
         }
 
+        // Docker words these errors differently for secrets and for configs.
         value.map_err(|error| match (class, &error) {
             (Class::Secret, ReadError::Open { .. }) if !path.exists() => {
                 ReadError::NoSuchFile(Box::new(error))

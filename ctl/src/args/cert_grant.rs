@@ -130,12 +130,14 @@ pub(crate) fn from_fields(
     Ok(grant)
 }
 
+/// Sets one field of a grant. `dns` and `ip` add to a list instead.
 fn set_field(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), CertArgError> {
-    let expected = |expected| CertArgError::Value { field: field.to_owned(), expected };
+    let invalid = |expected| CertArgError::Value { field: field.to_owned(), expected };
     match field {
         "target" => {
             value.strip_prefix("/run/secrets/").unwrap_or(value).clone_into(&mut grant.target);
         }
+        // `source` and `src` mirror the syntax of `--secret`.
         "profile" | "source" | "src" => {
             grant.profile = value.to_ascii_lowercase();
             if grant.target.is_empty() {
@@ -145,26 +147,23 @@ fn set_field(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(
         "dns" => grant.dns.push(value.to_owned()),
         "ip" => grant.addresses.push(CertificateAddress::parse(value)?),
         "use" => {
-            grant.usage =
-                Some(Keyword::parse_word(value).ok_or_else(|| expected("server, client or both"))?);
+            let usage = Keyword::parse_word(value);
+            grant.usage = Some(usage.ok_or_else(|| invalid("server, client or both"))?);
         }
         "ttl" => {
-            let ns =
-                duration::parse(value).map_err(|_| expected("a duration such as 12h or 7d"))?;
+            let ns = duration::parse(value).map_err(|_| invalid("a duration such as 12h or 7d"))?;
             grant.ttl_secs = Some(ns / SECOND_NS);
         }
         "key" => {
-            grant.key_type =
-                Keyword::parse_word(value).ok_or_else(|| expected("p256, p384 or ed25519"))?;
+            let key_type = Keyword::parse_word(value);
+            grant.key_type = key_type.ok_or_else(|| invalid("p256, p384 or ed25519"))?;
         }
         "per" => {
-            grant.per = Keyword::parse_word(value).ok_or_else(|| expected("service or task"))?;
+            grant.per = Keyword::parse_word(value).ok_or_else(|| invalid("service or task"))?;
         }
-        "uid" => grant.uid = Some(value.parse().map_err(|_| expected("a number"))?),
-        "gid" => grant.gid = Some(value.parse().map_err(|_| expected("a number"))?),
-        "mode" => {
-            grant.key_mode = parse_mode(value).map_err(|_| expected("a mode such as 0440"))?;
-        }
+        "uid" => grant.uid = Some(value.parse().map_err(|_| invalid("a number"))?),
+        "gid" => grant.gid = Some(value.parse().map_err(|_| invalid("a number"))?),
+        "mode" => grant.key_mode = parse_mode(value).map_err(|_| invalid("a mode such as 0440"))?,
         "signal" => grant.signal = Some(Signal::parse(value)?),
         "exec" => grant.exec = Some(value.to_owned()),
         _ => return Err(CertArgError::UnknownField(field.to_owned())),

@@ -197,6 +197,7 @@ pub(crate) struct ChangeContainerArgs {
 }
 
 impl SharedContainerArgs {
+    /// Overwrites the options whose flags were passed.
     fn apply(self, options: &mut ContainerOptions) {
         set_if_some(&mut options.limits.nano_cpus, self.limit_cpu);
         set_if_some(&mut options.limits.memory_bytes, self.limit_memory);
@@ -205,8 +206,10 @@ impl SharedContainerArgs {
         set_if_some(&mut options.reserved.memory_bytes, self.reserve_memory);
         set_if_some(&mut options.oom_score_adj, self.oom_score_adj);
 
+        // Unlike `--network-add`, `--network` replaces all of the networks.
         if !self.networks.is_empty() {
-            (options.network, options.networks) = Default::default();
+            options.network = Network::default();
+            options.networks.clear();
             attach_networks(options, self.networks);
         }
 
@@ -220,18 +223,15 @@ impl SharedContainerArgs {
         set_if_some(&mut options.is_read_only, self.read_only);
         set_if_some(&mut options.init, self.init.map(Some));
 
-        let privileges = &mut options.privileges;
-        let additions = self.cap_add;
-        let drops = self.cap_drop;
         // Remove each capability from both lists before adding it to one, so that the latest change
         // wins. Normalize the stored names first, because other clients may spell them differently.
-        let is_changed = |existing: &String| {
-            additions.iter().chain(&drops).any(|name| *name == normalize_capability(existing))
-        };
-        privileges.added.retain(|existing| !is_changed(existing));
-        privileges.dropped.retain(|existing| !is_changed(existing));
-        privileges.added.extend(additions);
-        privileges.dropped.extend(drops);
+        let Privileges { added, dropped, .. } = &mut options.privileges;
+        for name in self.cap_add.iter().chain(&self.cap_drop) {
+            added.retain(|existing| normalize_capability(existing) != *name);
+            dropped.retain(|existing| normalize_capability(existing) != *name);
+        }
+        added.extend(self.cap_add);
+        dropped.extend(self.cap_drop);
     }
 }
 
@@ -297,15 +297,17 @@ impl ChangeContainerArgs {
         let mut labels = options.labels.as_map().clone();
         labels.retain(|key, _| !self.container_label_rm.contains(key));
         labels.extend(self.container_label_add);
+        options.labels = Labels::parse(labels)?;
+
         options.sysctls.retain(|key, _| !self.sysctl_rm.contains(key));
         options.sysctls.extend(self.sysctl_add);
-        options.labels = Labels::parse(labels)?;
 
         let mounts = &mut options.mounts;
         let ulimits = &mut options.ulimits;
         replace(mounts, self.mount_add, |mount| mount.target.clone(), &self.mount_rm);
         replace(ulimits, self.ulimit_add, |ulimit| ulimit.name.clone(), &self.ulimit_rm);
 
+        // As in Docker, a port is removed by its target, whichever port it is published on.
         let ports = &mut options.ports;
         for removed in &self.publish_rm {
             ports.retain(|port| port.protocol != removed.protocol || port.target != removed.target);
@@ -314,6 +316,7 @@ impl ChangeContainerArgs {
         ports.extend(self.publish_add);
 
         options.networks.retain(|attachment| !self.network_rm.contains(&attachment.network));
+        // A predefined network, such as `host`, is a mode rather than an attachment.
         if self.network_rm.iter().any(|name| Network::predefined(name) == Some(options.network)) {
             options.network = Network::default();
         }
@@ -324,7 +327,7 @@ impl ChangeContainerArgs {
     }
 }
 
-/// Returns whether both use the same host port, or leave it open for the same target.
+/// Returns whether both are published on the same port, or on any free port for the same target.
 fn supersedes(added: Port, existing: Port) -> bool {
     added.protocol == existing.protocol
         && added.published == existing.published

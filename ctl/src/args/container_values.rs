@@ -54,10 +54,7 @@ pub(super) fn parse_network(text: &str) -> Result<NetworkArg, ValueError> {
             ("name", value) => name = value,
             ("alias", value) => aliases.push(value.to_owned()),
             (key, _) => {
-                return Err(ValueError::UnknownField {
-                    key: key.to_owned(),
-                    field: field.to_owned(),
-                });
+                return Err(ValueError::UnknownField { key: key.into(), field: field.into() });
             }
         }
     }
@@ -86,7 +83,8 @@ struct MountFields {
     volume: Volume,
     volume_labels: BTreeMap<String, String>,
     has_volume_options: bool,
-    tmpfs: Option<(u64, u32)>,
+    tmpfs_bytes: Option<u64>,
+    tmpfs_mode: Option<u32>,
 }
 
 /// Splits `text` at commas, as in CSV: a quoted field may contain commas, and `""` inside it is a
@@ -114,12 +112,13 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     for field in split_fields(text) {
         read_field(&mut parsed, &field)?;
     }
-    let MountFields { kind, source, target, is_read_only, propagation, volume, .. } = parsed;
 
+    let MountFields { kind, source, target, is_read_only, propagation, volume, .. } = parsed;
     if target.is_empty() {
         return Err(ValueError::TargetMissing);
     }
 
+    // The fields can come in any order, so those of another type are only detected now.
     let kind = kind.unwrap_or_else(|| "volume".to_owned());
     let wrong_kind = |field: &str, kind| ValueError::OtherKind { field: field.to_owned(), kind };
     if kind != "bind" && propagation.is_some() {
@@ -128,7 +127,7 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     if kind != "volume" && parsed.has_volume_options {
         return Err(wrong_kind("volume-...", "volume"));
     }
-    if kind != "tmpfs" && parsed.tmpfs.is_some() {
+    if kind != "tmpfs" && (parsed.tmpfs_bytes.is_some() || parsed.tmpfs_mode.is_some()) {
         return Err(wrong_kind("tmpfs-...", "tmpfs"));
     }
 
@@ -140,15 +139,16 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
             Source::Volume(Volume { name: source, labels, ..volume })
         }
         "tmpfs" if !source.is_empty() => return Err(wrong_kind("source", "bind or volume")),
-        "tmpfs" => {
-            let (bytes, mode) = parsed.tmpfs.unwrap_or_default();
-            Source::Tmpfs { bytes, mode }
-        }
+        "tmpfs" => Source::Tmpfs {
+            bytes: parsed.tmpfs_bytes.unwrap_or_default(),
+            mode: parsed.tmpfs_mode.unwrap_or_default(),
+        },
         _ => return Err(ValueError::Value { key: "type".to_owned(), value: kind }),
     };
     Ok(Mount { target, is_read_only, source })
 }
 
+/// Records one `KEY=VALUE` or flag of a `--mount` value.
 fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
     let (key, value) = match field.split_once('=') {
         Some((key, value)) => (key.to_lowercase(), Some(value)),
@@ -167,29 +167,21 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
     }
 
     let value = value.ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
-    let invalid_value = || ValueError::Value { key: key.clone(), value: value.to_owned() };
+    let invalid = || ValueError::Value { key: key.clone(), value: value.to_owned() };
     match key.as_str() {
         "type" => parsed.kind = Some(value.to_lowercase()),
         "source" | "src" => value.clone_into(&mut parsed.source),
         "target" | "dst" | "destination" => value.clone_into(&mut parsed.target),
         "bind-propagation" => parsed.propagation = Some(value.to_owned()),
-        "tmpfs-size" => {
-            let (bytes, _) = parsed.tmpfs.get_or_insert_default();
-            *bytes = parse_bytes(value).map_err(|_| invalid_value())?;
-        }
+        "tmpfs-size" => parsed.tmpfs_bytes = Some(parse_bytes(value).map_err(|_| invalid())?),
         "tmpfs-mode" => {
-            let (_, mode) = parsed.tmpfs.get_or_insert_default();
-            *mode = u32::from_str_radix(value, 8)
-                .or_else(|_| parse_mode(value))
-                .map_err(|_| invalid_value())?;
+            // Unlike a secret's mode, this one is octal even without a leading zero.
+            let mode = u32::from_str_radix(value, 8).or_else(|_| parse_mode(value));
+            parsed.tmpfs_mode = Some(mode.map_err(|_| invalid())?);
         }
         "volume-driver" => value.clone_into(&mut parsed.volume.driver),
-        "volume-label" | "volume-opt" => {
-            let (name, setting) = parse_label(value).map_err(|_| invalid_value())?;
-            let MountFields { volume, volume_labels, .. } = parsed;
-            let pairs = if key == "volume-opt" { &mut volume.options } else { volume_labels };
-            pairs.insert(name, setting);
-        }
+        "volume-label" => parsed.volume_labels.extend([parse_label(value).map_err(|_| invalid())?]),
+        "volume-opt" => parsed.volume.options.extend([parse_label(value).map_err(|_| invalid())?]),
         _ => return Err(ValueError::UnknownField { key, field: field.to_owned() }),
     }
     Ok(())
@@ -197,13 +189,13 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
 
 /// Parses `8080:80`, `53:53/udp`, `80` or `published=8080,target=80,protocol=tcp,mode=host`.
 pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
-    let number = |text: &str| text.parse::<u16>().map_err(|_| ValueError::Port);
+    // A published port of 0 stands for any free port.
     if !text.contains('=') {
         let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (published, target) = ports.split_once(':').unwrap_or(("0", ports));
         let protocol = parse_protocol(protocol)?;
-        let target = number(target)?;
-        let published = number(published)?;
+        let target = parse_port_number(target)?;
+        let published = parse_port_number(published)?;
         return Ok(Port { protocol, target, published, is_mesh: false });
     }
 
@@ -213,8 +205,8 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
             field.split_once('=').ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
         let key = key.to_lowercase();
         match key.as_str() {
-            "target" => port.target = number(value)?,
-            "published" => port.published = number(value)?,
+            "target" => port.target = parse_port_number(value)?,
+            "published" => port.published = parse_port_number(value)?,
             "protocol" => port.protocol = parse_protocol(value)?,
             "mode" if value == "host" => {}
             "mode" => return Err(ValueError::Ingress),
@@ -223,6 +215,10 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
     }
 
     if port.target == 0 { Err(ValueError::TargetMissing) } else { Ok(port) }
+}
+
+fn parse_port_number(text: &str) -> Result<u16, ValueError> {
+    text.parse().map_err(|_| ValueError::Port)
 }
 
 fn parse_protocol(text: &str) -> Result<Protocol, ValueError> {

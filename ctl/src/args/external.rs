@@ -31,7 +31,8 @@ pub(crate) enum ExternalCaError {
     Unknown(String),
 }
 
-/// Parses `protocol=cfssl,url=URL[,cacert=FILE]`.
+/// Parses `protocol=cfssl,url=URL[,cacert=FILE]`, or `none`. As in Docker, the protocol is required
+/// although there is only one.
 pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> {
     if text == NONE {
         return Ok(ExternalCa { url: None, certificate: None });

@@ -162,6 +162,7 @@ fn set_parsed<T, E>(
 }
 
 impl SettingArgs {
+    /// Overwrites the settings whose flags were passed, and leaves the others as they are.
     pub(crate) fn apply(self, spec: &mut ServiceSpec) -> Result<(), SpecError> {
         set_if_some(&mut spec.replicas, self.replicas);
         set_if_some(&mut spec.max_concurrent, self.max_concurrent);
@@ -188,14 +189,19 @@ impl SettingArgs {
 
         let task = Arc::make_mut(&mut spec.task);
         set_parsed(&mut task.workdir, self.workdir, Workdir::parse, Workdir::default())?;
-        let parse_hostname = |text: &str| Hostname::parse(text).map(Some);
-        set_parsed(&mut task.hostname, self.hostname, parse_hostname, None)?;
+        set_parsed(
+            &mut task.hostname,
+            self.hostname,
+            |name| Hostname::parse(name).map(Some),
+            None,
+        )?;
         set_parsed(&mut task.stop.signal, self.stop_signal, Signal::parse, Signal::TERM)?;
         set_if_some(&mut task.stop.grace_ns, self.stop_grace_period);
         if let Some(user) = self.user {
             task.set_launch_settings(LaunchSettings { user, ..task.launch_settings() })?;
         }
 
+        // These two are validated together, because not every kind of update can have a signal.
         let mut update = task.follow.update();
         let mut signal = task.follow.signal();
         set_if_some(&mut update, self.secret_update);

@@ -10,18 +10,21 @@ pub(crate) struct Words(pub(crate) Vec<String>);
 /// Splits at whitespace that is not quoted or escaped.
 pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
     let mut words = Vec::new();
-    let mut word = None::<String>;
+    // The current word, which is `None` between words.
+    let mut word: Option<String> = None;
     let mut quote = None;
     let mut rest = text.chars();
 
     while let Some(c) = rest.next() {
         match (c, quote) {
             (_, Some(opening)) if c == opening => quote = None,
+            // A backslash has no special meaning inside single quotes.
             ('\\', None | Some('"')) => {
                 word.get_or_insert_default().push(rest.next().ok_or(ParseArgError::Words)?);
             }
             ('"' | '\'', None) => {
                 quote = Some(c);
+                // Start a word now, so that `""` yields an empty one.
                 word.get_or_insert_default();
             }
             (space, None) if space.is_whitespace() => words.extend(word.take()),

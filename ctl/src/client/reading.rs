@@ -19,6 +19,16 @@ pub(crate) struct ReadSecret {
     pub(crate) is_object: bool,
 }
 
+impl ReadSecret {
+    fn from_response(plain: v1::PlainValue) -> Result<Self, CallError> {
+        let v1::PlainValue { name, number, version_index, is_object, value } = plain;
+        // Wrap the value first, so that it is wiped even if the name is invalid.
+        let value = Plaintext::from_response(value);
+        let name = SecretName::parse(&name).map_err(|_| invalid_response("a name is invalid"))?;
+        Ok(Self { name, number, version_index, value, is_object })
+    }
+}
+
 impl Client {
     /// Reads secrets from the start of `references`, where each entry is `NAME` or `NAME@VERSION`.
     /// Returns as many values as fit in one response, and always at least one.
@@ -26,39 +36,21 @@ impl Client {
         &self,
         references: &[String],
     ) -> Result<Vec<ReadSecret>, CallError> {
-        let to_request = |text: &String| {
+        let mut values = Vec::new();
+        for text in references.iter().take(READ_BATCH_MAX) {
             let (reference, version) = grant::split_version(text).unwrap_or((text, ""));
-            v1::ReadValue { reference: reference.to_owned(), version: version.to_owned() }
-        };
-        let values: Vec<_> = references.iter().take(READ_BATCH_MAX).map(to_request).collect();
+            values.push(v1::ReadValue { reference: reference.into(), version: version.into() });
+        }
         let requested = values.len();
-
         let response = self.call(api::secrets::READ, v1::ReadValuesRequest { values }).await?;
 
-        let into_wiped = |wire: v1::PlainValue| {
-            (
-                wire.name,
-                wire.number,
-                wire.version_index,
-                wire.is_object,
-                Plaintext::from_response(wire.value),
-            )
-        };
-        let received: Vec<_> = response.values.into_iter().map(into_wiped).collect();
-        if !(1..=requested).contains(&received.len()) {
-            return Err(invalid_response(format!(
-                "got {} values for {requested} secrets",
-                received.len()
-            )));
+        // Convert every value before returning any error, so that all of them are wiped.
+        let secrets: Vec<_> = response.values.into_iter().map(ReadSecret::from_response).collect();
+        let count = secrets.len();
+        if count == 0 || count > requested {
+            return Err(invalid_response(format!("got {count} values for {requested} secrets")));
         }
-
-        let secrets =
-            received.into_iter().map(|(name, number, version_index, is_object, value)| {
-                let name =
-                    SecretName::parse(&name).map_err(|_| invalid_response("a name is invalid"))?;
-                Ok(ReadSecret { name, number, version_index, value, is_object })
-            });
-        secrets.collect()
+        secrets.into_iter().collect()
     }
 
     /// Reads all of `references`, in as many calls as necessary.

@@ -36,6 +36,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time before TCP keepalives start. Routers drop idle connections within minutes.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
+const OTHER_ROOT: &str = "its certificate was not issued by this cluster's API root";
 const NETWORK_ADVICE: &str = "check the network, and that 'coffer cluster api' lists that manager as listening. If that manager is gone, ask an admin to run 'coffer access login-line' on another one. To use this machine's daemon, add '--context local'";
 const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for the output of 'coffer access login-line', and run 'coffer login LINE --name CONTEXT'. If a proxy or load balancer in between terminates TLS, it must pass this port's TCP connections through instead";
 const TERMINATED_ADVICE: &str = "a proxy or load balancer seems to terminate TLS. coffer proves its session key to the manager itself, so that proxy must pass this port's TCP connections through";
@@ -63,14 +64,13 @@ pub(super) async fn connect(
     session: &Session,
 ) -> Result<ManagerConnection, ConnectError> {
     let mut reasons = Vec::new();
+    // The general advice gives way to more specific advice for any one address.
     let mut advice = NETWORK_ADVICE;
     for addr in addrs {
         match connect_to(LoginLine { addr: addr.clone(), root, code: None }, session).await {
             Ok(connection) => return Ok(connection),
             Err(error) if is_other_root(&error) => {
-                reasons.push(format!(
-                    "{addr}: its certificate was not issued by this cluster's API root"
-                ));
+                reasons.push(format!("{addr}: {OTHER_ROOT}"));
                 advice = ROOT_ADVICE;
             }
             Err(error) => {
@@ -84,6 +84,7 @@ pub(super) async fn connect(
     Err(ConnectError { reason: reasons.join(", "), advice })
 }
 
+/// Connects to one manager, verifies it against the line's root, and presents the session key.
 async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerConnection> {
     let addr = line.addr.clone();
     let provider = coffer_ciphers::provider();
@@ -99,6 +100,7 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
         .with_client_auth_cert(vec![session.certificate.clone().into()], key.into())
         .map_err(io::Error::other)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
+    // Every connection has a full handshake, in which the manager presents its root.
     config.resumption = Resumption::disabled();
 
     let tcp = dial(&addr).await?;
@@ -106,11 +108,13 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
     sockopt::set_socket_keepalive(&tcp, true)?;
     sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER)?;
 
+    // Every manager's certificate has this name, whichever address it is reached at.
     let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid hostname");
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
     let stream = with_timeout(HANDSHAKE_TIMEOUT, handshake).await?;
 
-    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let (_, connection) = stream.get_ref();
+    let certificates = connection.peer_certificates().unwrap_or_default();
     let root = verifier.find_pinned_root(certificates).expect("the handshake verified the root");
     Ok(ManagerConnection { stream, addr, root })
 }

@@ -112,17 +112,38 @@ fn merge_holders(mut holders: Vec<Holder>) -> Vec<Holder> {
 /// Says who follows the folders of a change, and which secrets they do not get.
 pub(crate) fn print_notices(v1::FolderNotices { subscribers, warnings, .. }: &v1::FolderNotices) {
     if !subscribers.is_empty() {
-        out::notice(
-            "",
-            &format!(
-                "This changes a folder that is followed by {}.",
-                truncated_list(subscribers, 10)
-            ),
-        );
+        let names = truncated_list(subscribers, 10);
+        out::notice("", &format!("This changes a folder that is followed by {names}."));
     }
     for warning in warnings {
         out::notice("warning: ", warning);
     }
+}
+
+/// Warns about what a rotation has left for the user to do.
+fn print_rotation_warnings(rotation: &Rotation, response: &v1::RotateSecretsResponse) {
+    for warning in response.notices.iter().flat_map(|notices| &notices.warnings) {
+        out::notice("warning: ", warning);
+    }
+    for name in response.untested.iter().map(|name| out::printable(name)) {
+        out::error_line(format_args!(
+            "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
+        ));
+    }
+
+    let has_skipped = response.numbers.contains(&0);
+    if rotation.expires.is_some() && has_skipped {
+        out::error_line(DATE_NOT_SET);
+    }
+    if rotation.expires.is_none() && response.replaces_dated {
+        let is_raw = rotation.content == Content::Raw;
+        out::error_line(if is_raw { DATE_NOT_INHERITED } else { DATE_INHERITED });
+    }
+}
+
+/// Returns a random ID, by which the managers recognize a request that is repeated.
+fn request_id() -> Vec<u8> {
+    random::bytes::<16>().to_vec()
 }
 
 impl Client {
@@ -130,7 +151,7 @@ impl Client {
         &self,
         mut request: Wiped<v1::RotateSecretsRequest>,
     ) -> Result<v1::FolderNotices, CallError> {
-        request.0.request_id = random::bytes::<16>().to_vec();
+        request.0.request_id = request_id();
         let response = self.send(api::secrets::ROTATE, request).await?;
         Ok(response.notices.unwrap_or_default())
     }
@@ -143,7 +164,7 @@ impl Client {
         options: &CreateOptions,
     ) -> Result<Vec<String>, CallError> {
         let count = values.len();
-        let new_value = |(name, value): (String, Plaintext)| v1::NewValue {
+        let values = values.into_iter().map(|(name, value)| v1::NewValue {
             spec: Some(v1::SecretSpec {
                 name,
                 labels: options.labels.clone(),
@@ -153,20 +174,18 @@ impl Client {
             version_limit: options.version_limit.map_or(0, NonZeroU32::get),
             is_object: options.is_object,
             expiry: options.expiry,
-        };
-        let request = Wiped(v1::CreateSecretsRequest {
-            values: values.into_iter().map(new_value).collect(),
-            request_id: random::bytes::<16>().to_vec(),
         });
+        let request =
+            Wiped(v1::CreateSecretsRequest { values: values.collect(), request_id: request_id() });
 
         let response = self.send(for_class!(class, CREATE), request).await?;
         response.notices.iter().for_each(print_notices);
 
-        if response.ids.len() == count && !response.ids.iter().any(String::is_empty) {
-            Ok(response.ids)
-        } else {
-            Err(invalid_response(format!("got {} IDs for {count} objects", response.ids.len())))
+        let ids = response.ids;
+        if ids.len() != count || ids.iter().any(String::is_empty) {
+            return Err(invalid_response(format!("got {} IDs for {count} objects", ids.len())));
         }
+        Ok(ids)
     }
 
     /// Atomically adds a version to each object. Returns the new version numbers in order, with 0
@@ -178,52 +197,34 @@ impl Client {
         rotation: Rotation,
     ) -> Result<Vec<u32>, CallError> {
         let count = values.len();
-        let expected = rotation.expected.map_or(0, NonZeroU64::get);
-        let new_version = |(reference, value): (String, Plaintext)| v1::NewVersion {
+        let versions = values.into_iter().map(|(reference, value)| v1::NewVersion {
             reference,
             value: value.danger_into_bytes(),
-            expected,
+            expected: rotation.expected.map_or(0, NonZeroU64::get),
             is_object: rotation.content != Content::Raw,
             expires: rotation.expires,
-        };
-
+        });
         let request = Wiped(v1::RotateSecretsRequest {
-            versions: values.into_iter().map(new_version).collect(),
+            versions: versions.collect(),
+            // A version stays pending while its canary runs.
             keep_pending: !rotation.is_active || rotation.canary > 0,
             canary: rotation.canary.into(),
             only_changed: rotation.only_changed,
             force: rotation.force,
             merge: rotation.content == Content::Patch,
-            label: rotation.label,
+            label: rotation.label.clone(),
             batch: None,
-            request_id: random::bytes::<16>().to_vec(),
+            request_id: request_id(),
         });
 
         let response = self.send(for_class!(class, ROTATE), request).await?;
-        for warning in response.notices.iter().flat_map(|notices| &notices.warnings) {
-            out::notice("warning: ", warning);
-        }
-        for name in response.untested.iter().map(|name| out::printable(name)) {
-            out::error_line(format_args!(
-                "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
-            ));
-        }
-        if rotation.expires.is_some() && response.numbers.contains(&0) {
-            out::error_line(DATE_NOT_SET);
-        }
-        if response.replaces_dated && rotation.expires.is_none() {
-            let is_raw = rotation.content == Content::Raw;
-            out::error_line(if is_raw { DATE_NOT_INHERITED } else { DATE_INHERITED });
-        }
+        print_rotation_warnings(&rotation, &response);
 
-        if response.numbers.len() == count {
-            Ok(response.numbers)
-        } else {
-            Err(invalid_response(format!(
-                "got {} versions for {count} objects",
-                response.numbers.len()
-            )))
+        let received = response.numbers.len();
+        if received != count {
+            return Err(invalid_response(format!("got {received} versions for {count} objects")));
         }
+        Ok(response.numbers)
     }
 
     /// Lists all objects that match the filters.

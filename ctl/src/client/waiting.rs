@@ -55,25 +55,28 @@ impl Client {
         }
 
         let mut status = pin!(self.unary(api::cluster::STATUS, v1::StatusRequest {}));
-        let lacks_leader = match timeout(STATUS_TIMEOUT, &mut status).await {
-            Ok(status) => lacks_leader(status),
-            // The status call can be slow too, because a manager waits for a leader before
-            // reporting that there is none.
-            Err(_) => {
+        if let Ok(response) = timeout(STATUS_TIMEOUT, &mut status).await {
+            if lacks_leader(response) {
+                self.warn_no_leader();
+            } else if io::stderr().is_terminal() {
                 out::error_line(WAITING_FOR_DAEMON);
-                if !lacks_leader(status.await) {
-                    return;
-                }
-                true
             }
-        };
+            return;
+        }
 
-        if lacks_leader && self.host.offers_stale() {
+        // The status call can be slow too, because a manager waits for a leader before reporting
+        // that there is none.
+        out::error_line(WAITING_FOR_DAEMON);
+        if lacks_leader(status.await) {
+            self.warn_no_leader();
+        }
+    }
+
+    fn warn_no_leader(&self) {
+        if self.host.offers_stale() {
             out::error_line(format_args!("{WAITING_FOR_LEADER}; {STALE_ADVICE}"));
-        } else if lacks_leader {
+        } else {
             out::error_line(WAITING_FOR_LEADER);
-        } else if io::stderr().is_terminal() {
-            out::error_line(WAITING_FOR_DAEMON);
         }
     }
 

@@ -1,14 +1,11 @@
 //! Parses a service's container options from a Compose file.
 
-use std::collections::BTreeMap;
-
 use coffer_core::service::{
     ContainerOptions, DnsConfig, Limits, Mount, Port, Privileges, Reserved, Source, Ulimit, Volume,
 };
 
-use super::network::Networks;
 use super::yaml_node::{ComposeError, YamlNode};
-use super::{StackContext, checked_labels};
+use super::{StackContext, TopLevel, checked_labels, external_name};
 use crate::args::{normalize_capability, parse_bytes, parse_cpus, parse_port};
 
 /// The service keys that this module handles.
@@ -32,15 +29,12 @@ pub(super) const KEYS: &[&str] = &[
     "volumes",
 ];
 
+const MOUNT_KEYS: &[&str] =
+    &["type", "source", "target", "read_only", "bind", "volume", "tmpfs", "consistency"];
+
 const MESH: &str =
     "there is no routing mesh: ports are published only on the nodes that run a task";
 const GENERIC: &str = "the only node resources are CPU and memory";
-
-/// The file's top-level volumes and networks.
-pub(super) struct TopLevelResources {
-    pub(super) volumes: BTreeMap<String, Volume>,
-    pub(super) networks: Networks,
-}
 
 /// Parses a top-level volume. For an external volume, only the name is used.
 pub(super) fn volume(
@@ -48,29 +42,19 @@ pub(super) fn volume(
     node: &YamlNode<'_>,
     context: &StackContext<'_>,
 ) -> Result<Volume, ComposeError> {
-    let default_name = format!("{}_{key}", context.stack);
-    if !node.is_mapping() {
-        // The volume is declared without options, as in `data:`.
-        return Ok(Volume {
-            name: default_name,
-            labels: checked_labels(None, context.stack)?,
-            ..Volume::default()
-        });
+    // A volume can also be declared without options, as in `data:`.
+    if node.is_mapping() {
+        node.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
     }
 
-    node.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
     let name = node.optional("name", YamlNode::text)?;
-    if let Some(external) = node.member("external") {
-        let legacy_name = external.optional("name", YamlNode::text)?;
-        if legacy_name.is_some() || external.boolean()? {
-            let name = legacy_name.or(name).unwrap_or_else(|| key.to_owned());
-            return Ok(Volume { name, ..Volume::default() });
-        }
+    if let Some(name) = external_name(key, node, name.as_deref())? {
+        return Ok(Volume { name, ..Volume::default() });
     }
 
     let options = node.or_default("driver_opts", YamlNode::text_map)?;
     Ok(Volume {
-        name: name.unwrap_or(default_name),
+        name: name.unwrap_or_else(|| format!("{}_{key}", context.stack)),
         skips_copy: false,
         labels: checked_labels(node.member("labels"), context.stack)?,
         driver: node.or_default("driver", YamlNode::text)?,
@@ -78,13 +62,13 @@ pub(super) fn volume(
     })
 }
 
+/// Parses the container options of a service that has an image, except its networks and streams.
 pub(super) fn read(
     node: &YamlNode<'_>,
-    top_level: &TopLevelResources,
-    context: &StackContext<'_>,
+    top_level: &TopLevel<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<ContainerOptions, ComposeError> {
-    let (limits, reserved) =
+    let Resources { limits, reserved } =
         node.or_default("deploy", |deploy| deploy.or_default("resources", read_resources))?;
 
     let mut mounts = Vec::new();
@@ -105,11 +89,11 @@ pub(super) fn read(
 
     let hosts = node.or_default("extra_hosts", read_hosts)?;
     Ok(ContainerOptions {
-        labels: checked_labels(node.member("labels"), context.stack)?,
+        labels: checked_labels(node.member("labels"), top_level.context.stack)?,
         mounts,
         ports,
         limits,
-        reserved: Reserved { nano_cpus: reserved.nano_cpus, memory_bytes: reserved.memory_bytes },
+        reserved,
         privileges: Privileges {
             added: node.or_default("cap_add", read_capabilities)?,
             dropped: node.or_default("cap_drop", read_capabilities)?,
@@ -179,10 +163,17 @@ pub(super) fn read_streams(
     Ok(())
 }
 
-/// Returns the resource limits and reservations.
-pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), ComposeError> {
+#[derive(Default)]
+pub(super) struct Resources {
+    pub(super) limits: Limits,
+    reserved: Reserved,
+}
+
+pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<Resources, ComposeError> {
     node.check_keys(&["limits", "reservations"])?;
-    Ok((node.or_default("limits", read_limits)?, node.or_default("reservations", read_limits)?))
+    let limits = node.or_default("limits", read_limits)?;
+    let Limits { nano_cpus, memory_bytes, .. } = node.or_default("reservations", read_limits)?;
+    Ok(Resources { limits, reserved: Reserved { nano_cpus, memory_bytes } })
 }
 
 fn read_limits(node: &YamlNode<'_>) -> Result<Limits, ComposeError> {
@@ -226,7 +217,7 @@ fn signed_number(node: &YamlNode<'_>) -> Result<i64, ComposeError> {
 fn find_volume(
     name: &str,
     node: &YamlNode<'_>,
-    top_level: &TopLevelResources,
+    top_level: &TopLevel<'_>,
 ) -> Result<Volume, ComposeError> {
     let volume = top_level.volumes.get(name).cloned();
     volume.ok_or_else(|| {
@@ -235,7 +226,7 @@ fn find_volume(
 }
 
 /// Parses the short mount syntax, such as `data:/var/lib`, `/srv:/srv:ro` or `/cache`.
-fn short_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mount, ComposeError> {
+fn short_mount(node: &YamlNode<'_>, top_level: &TopLevel<'_>) -> Result<Mount, ComposeError> {
     let text = node.text()?;
     let parts: Vec<_> = text.split(':').collect();
     let (source, target, mode) = match parts[..] {
@@ -258,6 +249,7 @@ fn short_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mou
     }
 
     let source = match source {
+        // Without a source, the volume is anonymous. Relative paths have been resolved already.
         "" => Source::Volume(Volume { skips_copy, ..Volume::default() }),
         path if path.starts_with('/') => {
             Source::Bind { path: path.to_owned(), propagation: String::new() }
@@ -268,20 +260,11 @@ fn short_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mou
 }
 
 /// Parses a mount in the short or long syntax.
-fn read_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mount, ComposeError> {
+fn read_mount(node: &YamlNode<'_>, top_level: &TopLevel<'_>) -> Result<Mount, ComposeError> {
     if node.is_text() {
         return short_mount(node, top_level);
     }
-    node.check_keys(&[
-        "type",
-        "source",
-        "target",
-        "read_only",
-        "bind",
-        "volume",
-        "tmpfs",
-        "consistency",
-    ])?;
+    node.check_keys(MOUNT_KEYS)?;
 
     let source = read_source(node, top_level)?;
     let target = node.optional("target", YamlNode::text)?;
@@ -290,7 +273,8 @@ fn read_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Moun
     Ok(Mount { target, is_read_only, source })
 }
 
-fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Source, ComposeError> {
+/// Parses what a mount in the long syntax attaches, with the options of its type.
+fn read_source(node: &YamlNode<'_>, top_level: &TopLevel<'_>) -> Result<Source, ComposeError> {
     let source = node.optional("source", YamlNode::text)?;
     match node.optional("type", YamlNode::text)?.as_deref() {
         Some("bind") => {
@@ -309,14 +293,10 @@ fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Sou
             let volume = source.map(|name| find_volume(&name, node, top_level)).transpose()?;
             Ok(Source::Volume(Volume { skips_copy, ..volume.unwrap_or_default() }))
         }
-        Some("tmpfs") => {
-            let Some(tmpfs) = node.member("tmpfs") else {
-                return Ok(Source::Tmpfs { bytes: 0, mode: 0 });
-            };
-            let bytes = tmpfs.or_default("size", YamlNode::bytes)?;
-            let mode = tmpfs.or_default("mode", YamlNode::small_number)?;
-            Ok(Source::Tmpfs { bytes, mode })
-        }
+        Some("tmpfs") => Ok(Source::Tmpfs {
+            bytes: node.or_default("tmpfs", |fs| fs.or_default("size", YamlNode::bytes))?,
+            mode: node.or_default("tmpfs", |fs| fs.or_default("mode", YamlNode::small_number))?,
+        }),
         _ => Err(node.type_error("a mapping with a type: bind, volume or tmpfs")),
     }
 }

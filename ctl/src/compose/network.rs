@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use coffer_core::service::{Attachment, Network};
 
+use super::external_name;
 use super::yaml_node::{ComposeError, YamlNode};
 
 const DEFAULT: &str = "default";
+const KEYS: &[&str] = &["name", "external", "driver", "attachable"];
 
 /// A map from Compose network keys to network names.
 pub(super) struct Networks(BTreeMap<String, String>);
@@ -21,11 +23,7 @@ impl Networks {
         let mut names = BTreeMap::from([(DEFAULT.to_owned(), format!("{stack}_{DEFAULT}"))]);
         for (key, node) in members {
             names.insert(key.to_owned(), network_name(key, &node, stack)?);
-            warn_about_ignored_keys(
-                &node,
-                &["name", "external", "driver", "attachable"],
-                warnings,
-            )?;
+            warn_about_ignored_keys(&node, KEYS, warnings)?;
         }
         Ok(Self(names))
     }
@@ -63,6 +61,7 @@ impl Networks {
                 continue;
             }
 
+            // Other services reach this one by its key in the file.
             aliases.push(key.to_owned());
             let attachment = Attachment::parse(name.clone(), aliases);
             attachments.push(attachment.map_err(|error| service.value_error(error))?);
@@ -91,13 +90,8 @@ fn read_joined(
 fn network_name(key: &str, node: &YamlNode<'_>, stack: &str) -> Result<String, ComposeError> {
     // Treat an empty name as missing, because an unset variable expands to an empty string.
     let name = node.optional("name", YamlNode::text)?.filter(|name| !name.is_empty());
-    if let Some(external) = node.member("external") {
-        let legacy_name = external.optional("name", YamlNode::text)?;
-        if legacy_name.is_some() || external.boolean()? {
-            return Ok(legacy_name.or(name).unwrap_or_else(|| key.to_owned()));
-        }
-    }
-    Ok(name.unwrap_or_else(|| format!("{stack}_{key}")))
+    let external = external_name(key, node, name.as_deref())?;
+    Ok(external.or(name).unwrap_or_else(|| format!("{stack}_{key}")))
 }
 
 fn warn_about_ignored_keys(

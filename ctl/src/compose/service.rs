@@ -6,12 +6,12 @@ use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::service::{
-    CertificateGrant, Follow, Health, Hostname, LaunchSettings, Placement, RestartCondition,
-    RestartPolicy, ServiceSpec, Signal, Stop, TaskSpec, UpdateRules, Workdir,
+    CertificateGrant, Follow, Health, Hostname, LaunchSettings, Limits, Placement,
+    RestartCondition, RestartPolicy, ServiceSpec, Signal, Stop, TaskSpec, UpdateRules, Workdir,
 };
 
 use super::yaml_node::{ComposeError, YamlNode};
-use super::{StackContext, StackValue, TopLevelResources, checked_labels, container};
+use super::{StackContext, StackValue, TopLevel, checked_labels, container};
 use crate::args::cert_grant;
 use crate::environment;
 use crate::grant::{self, GrantRequest, MODE_DEFAULT, parse_mode};
@@ -38,6 +38,11 @@ const KEYS: &[&str] = &[
     "tty",
     "stdin_open",
 ];
+
+const HEALTH_KEYS: &[&str] =
+    &["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable"];
+const UPDATE_KEYS: &[&str] =
+    &["parallelism", "delay", "monitor", "failure_action", "max_failure_ratio", "order"];
 
 /// Keys that have no meaning in a swarm. Docker ignores them too.
 const IGNORED: &[&str] = &[
@@ -78,74 +83,70 @@ pub(crate) struct StackService {
 pub(super) fn read(
     key: &str,
     node: &YamlNode<'_>,
-    ([secrets, configs], top_level): ([&[StackValue]; 2], &TopLevelResources),
-    context: &StackContext<'_>,
+    top_level: &TopLevel<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<StackService, ComposeError> {
     check_service_keys(node, warnings)?;
+    let stack = top_level.context.stack;
 
-    let mut task = read_task(key, node, top_level, context, warnings)?;
+    let mut task = read_task(key, node, top_level, warnings)?;
     let registry = node.or_default("x-coffer", |extension| read_extension(extension, &mut task))?;
 
-    let name = ServiceName::parse(&format!("{}_{key}", context.stack));
+    let name = ServiceName::parse(&format!("{stack}_{key}"));
     let mut spec = ServiceSpec::of(name.map_err(|error| node.value_error(error))?, task);
     if let Some(rule) = node.member("restart") {
         // `deploy.restart_policy` overrides this if both are set.
         spec.restart = read_short_restart(&rule)?;
     }
     match node.member("deploy") {
-        Some(deploy) => read_deploy(&deploy, context.stack, &mut spec)?,
-        None => spec.labels = checked_labels(None, context.stack)?,
+        Some(deploy) => read_deploy(&deploy, stack, &mut spec)?,
+        None => spec.labels = checked_labels(None, stack)?,
     }
 
     Ok(StackService {
         spec,
         registry,
-        secrets: grants(Class::Secret, node, secrets)?,
-        configs: grants(Class::Config, node, configs)?,
+        secrets: grants(Class::Secret, node, top_level.secrets)?,
+        configs: grants(Class::Config, node, top_level.configs)?,
     })
 }
 
+/// Parses what each of a service's tasks runs, except for its secrets and configs.
 fn read_task(
     key: &str,
     node: &YamlNode<'_>,
-    top_level: &TopLevelResources,
-    context: &StackContext<'_>,
+    top_level: &TopLevel<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<TaskSpec, ComposeError> {
     let mut task = TaskSpec {
         command: node.or_default("command", YamlNode::words)?,
-        env: environment(node, context)?,
+        env: environment(node, top_level.context)?,
         hostname: parse_optional(node, "hostname", Hostname::parse)?,
         workdir: parse_optional(node, "working_dir", Workdir::parse)?.unwrap_or_default(),
         stop: read_stop(node)?,
-        health: node.or_default("healthcheck", health)?,
+        health: node.or_default("healthcheck", read_health)?,
         ..TaskSpec::default()
     };
 
-    let mut start = read_image_and_options(key, node, top_level, context, warnings)?;
-    if start.image.is_empty() {
+    let mut launch = read_image_and_options(key, node, top_level, warnings)?;
+    if launch.image.is_empty() {
         // Without an image, the entrypoint is just the start of the command.
-        let entrypoint = std::mem::take(&mut start.entrypoint);
+        let entrypoint = std::mem::take(&mut launch.entrypoint);
         task.command.splice(..0, entrypoint);
         if task.command.is_empty() {
             return Err(node.type_error("a service with an image or a command"));
         }
     }
 
-    task.set_launch_settings(start).map_err(|error| node.value_error(error))?;
+    task.set_launch_settings(launch).map_err(|error| node.value_error(error))?;
     Ok(task)
 }
 
 fn read_stop(node: &YamlNode<'_>) -> Result<Stop, ComposeError> {
-    let signal = parse_optional(node, "stop_signal", Signal::parse)?;
-    let grace_ns = node.optional("stop_grace_period", YamlNode::duration_ns)?;
-
-    let default = Stop::default();
-    Ok(Stop {
-        signal: signal.unwrap_or(default.signal),
-        grace_ns: grace_ns.unwrap_or(default.grace_ns),
-    })
+    let mut stop = Stop::default();
+    stop.signal = parse_optional(node, "stop_signal", Signal::parse)?.unwrap_or(stop.signal);
+    node.overwrite(&mut stop.grace_ns, "stop_grace_period", YamlNode::duration_ns)?;
+    Ok(stop)
 }
 
 /// Parses a service's image and container options. For a service without an image, only the
@@ -153,43 +154,46 @@ fn read_stop(node: &YamlNode<'_>) -> Result<Stop, ComposeError> {
 fn read_image_and_options(
     key: &str,
     node: &YamlNode<'_>,
-    top_level: &TopLevelResources,
-    context: &StackContext<'_>,
+    top_level: &TopLevel<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<LaunchSettings, ComposeError> {
-    let mut start = LaunchSettings {
+    let mut launch = LaunchSettings {
         image: node.or_default("image", YamlNode::text)?,
         entrypoint: node.or_default("entrypoint", YamlNode::words)?,
         user: node.or_default("user", YamlNode::text)?,
         ..LaunchSettings::default()
     };
 
-    let options = &mut start.options;
-    if start.image.is_empty() {
-        let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
-        if let Some(resources) = &resources {
-            options.limits = container::read_resources(resources)?.0;
-        }
-
-        let reserved = resources.and_then(|resources| resources.member("reservations"));
-        let image_only = container::KEYS.iter().find_map(|name| node.member(name)).or(reserved);
-        if let Some(member) = image_only {
-            return Err(member.unsupported_error("it only applies to services with an image"));
-        }
-
+    let options = &mut launch.options;
+    if launch.image.is_empty() {
+        options.limits = read_command_limits(node)?;
         if let Some(networks) = node.member("networks") {
             let path = networks.path();
             warnings.push(format!("{path} is ignored: commands use the node's network"));
         }
     } else {
-        *options = container::read(node, top_level, context, warnings)?;
+        *options = container::read(node, top_level, warnings)?;
         (options.network, options.networks) =
             top_level.networks.read_service_networks(key, node, warnings)?;
     }
 
     container::read_streams(node, options)?;
-    warnings.extend(start.drop_stream_options().map(|reason| format!("{}: {reason}", node.path())));
-    Ok(start)
+    if let Some(reason) = launch.drop_stream_options() {
+        warnings.push(format!("{}: {reason}", node.path()));
+    }
+    Ok(launch)
+}
+
+/// Parses the limits of a service without an image, and rejects the options that need a container.
+fn read_command_limits(node: &YamlNode<'_>) -> Result<Limits, ComposeError> {
+    let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
+    let parsed = resources.as_ref().map(container::read_resources).transpose()?;
+
+    let reserved = resources.and_then(|resources| resources.member("reservations"));
+    match container::KEYS.iter().find_map(|name| node.member(name)).or(reserved) {
+        Some(member) => Err(member.unsupported_error("it only applies to services with an image")),
+        None => Ok(parsed.unwrap_or_default().limits),
+    }
 }
 
 /// Parses a string member, treating an empty string as missing.
@@ -241,35 +245,26 @@ fn environment(
     Ok(env)
 }
 
-fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
-    node.check_keys(&[
-        "test",
-        "interval",
-        "timeout",
-        "retries",
-        "start_period",
-        "start_interval",
-        "disable",
-    ])?;
+/// Parses a health check. Returns `None` if it is disabled.
+fn read_health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
+    node.check_keys(HEALTH_KEYS)?;
 
     let is_off = node.or_default("disable", YamlNode::boolean)?;
     let test = match node.member("test") {
         Some(test) => health_command(node, &test)?,
         None => Some(Vec::new()),
     };
-    let Some(test) = test.filter(|_| !is_off) else { return Ok(None) };
+    let mut health = match test {
+        Some(test) if !is_off => Health::new(test),
+        _ => return Ok(None),
+    };
 
-    let time = |name| node.optional(name, YamlNode::duration_ns);
-    let default = Health::new(test);
-    let retries = node.optional("retries", YamlNode::small_number)?;
-    Ok(Some(Health {
-        interval_ns: time("interval")?.unwrap_or(default.interval_ns),
-        timeout_ns: time("timeout")?.unwrap_or(default.timeout_ns),
-        retries: retries.unwrap_or(default.retries),
-        start_period_ns: time("start_period")?.unwrap_or(default.start_period_ns),
-        start_interval_ns: time("start_interval")?.unwrap_or(default.start_interval_ns),
-        ..default
-    }))
+    node.overwrite(&mut health.retries, "retries", YamlNode::small_number)?;
+    node.overwrite(&mut health.interval_ns, "interval", YamlNode::duration_ns)?;
+    node.overwrite(&mut health.timeout_ns, "timeout", YamlNode::duration_ns)?;
+    node.overwrite(&mut health.start_period_ns, "start_period", YamlNode::duration_ns)?;
+    node.overwrite(&mut health.start_interval_ns, "start_interval", YamlNode::duration_ns)?;
+    Ok(Some(health))
 }
 
 /// Parses the `test` of a health check. Returns `None` for `NONE`.
@@ -290,6 +285,7 @@ fn health_command(
     }
 }
 
+/// Applies a service's `deploy` section to its spec.
 fn read_deploy(
     node: &YamlNode<'_>,
     stack: &str,
@@ -331,30 +327,18 @@ fn read_deploy(
 }
 
 fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
-    node.check_keys(&[
-        "parallelism",
-        "delay",
-        "monitor",
-        "failure_action",
-        "max_failure_ratio",
-        "order",
-    ])?;
+    node.check_keys(UPDATE_KEYS)?;
 
     let on_failure =
         node.or_default("failure_action", |action| action.word("pause, continue or rollback"))?;
     let order = node.or_default("order", |order| order.word("stop-first or start-first"))?;
-    let ratio = node.optional("max_failure_ratio", YamlNode::permille)?;
-    let parallelism = node.optional("parallelism", YamlNode::number)?;
 
-    let default = UpdateRules::default();
-    Ok(UpdateRules {
-        parallelism: parallelism.unwrap_or(default.parallelism),
-        delay_ns: node.optional("delay", YamlNode::duration_ns)?.unwrap_or(default.delay_ns),
-        monitor_ns: node.optional("monitor", YamlNode::duration_ns)?.unwrap_or(default.monitor_ns),
-        failures_permille: ratio.unwrap_or(default.failures_permille),
-        on_failure,
-        order,
-    })
+    let mut rules = UpdateRules { on_failure, order, ..UpdateRules::default() };
+    node.overwrite(&mut rules.failures_permille, "max_failure_ratio", YamlNode::permille)?;
+    node.overwrite(&mut rules.parallelism, "parallelism", YamlNode::number)?;
+    node.overwrite(&mut rules.delay_ns, "delay", YamlNode::duration_ns)?;
+    node.overwrite(&mut rules.monitor_ns, "monitor", YamlNode::duration_ns)?;
+    Ok(rules)
 }
 
 /// Parses the short restart syntax: `no`, `always`, `unless-stopped`, `on-failure` or
@@ -376,16 +360,14 @@ fn read_short_restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError
 fn read_restart_policy(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     node.check_keys(&["condition", "delay", "max_attempts", "window"])?;
 
-    let condition = node.optional("condition", |member| member.word("none, on-failure or any"))?;
-    let attempts = node.optional("max_attempts", YamlNode::small_number)?;
-
-    let default = RestartPolicy::default();
-    Ok(RestartPolicy {
-        condition: condition.unwrap_or(default.condition),
-        delay_ns: node.optional("delay", YamlNode::duration_ns)?.unwrap_or(default.delay_ns),
-        attempts_max: attempts.unwrap_or(default.attempts_max),
-        window_ns: node.optional("window", YamlNode::duration_ns)?.unwrap_or(default.window_ns),
-    })
+    let mut policy = RestartPolicy::default();
+    node.overwrite(&mut policy.condition, "condition", |when| {
+        when.word("none, on-failure or any")
+    })?;
+    node.overwrite(&mut policy.attempts_max, "max_attempts", YamlNode::small_number)?;
+    node.overwrite(&mut policy.delay_ns, "delay", YamlNode::duration_ns)?;
+    node.overwrite(&mut policy.window_ns, "window", YamlNode::duration_ns)?;
+    Ok(policy)
 }
 
 fn read_placement(node: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
@@ -465,6 +447,7 @@ fn grants(
     Ok(grants)
 }
 
+/// Parses one of a service's secrets or configs, which must be among the `declared` ones.
 fn read_grant(
     class: Class,
     node: &YamlNode<'_>,
@@ -491,15 +474,13 @@ fn read_grant(
     };
 
     Ok(GrantRequest {
-        is_delivery_only: false,
         source: value.name.clone(),
         target,
         field,
         uid: node.or_default("uid", YamlNode::text)?,
         gid: node.or_default("gid", YamlNode::text)?,
         mode: node.optional("mode", read_mode)?.unwrap_or(MODE_DEFAULT),
-        version: String::new(),
-        variable: None,
+        ..GrantRequest::default()
     })
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use zeroize::Zeroizing;
 
 use super::yaml_node::{ComposeError, YamlNode};
-use super::{StackContext, stack_labels};
+use super::{StackContext, external_name, stack_labels};
 use crate::client::Labels;
 
 /// A secret or config declared in a Compose file.
@@ -40,6 +40,7 @@ pub(super) fn read_all(
     part.members()?.iter().map(|(key, node)| read(key, node, context)).collect()
 }
 
+/// Parses one top-level secret or config.
 fn read(
     key: &str,
     node: &YamlNode<'_>,
@@ -51,41 +52,32 @@ fn read(
     }
     node.check_keys(KEYS)?;
 
-    let mut name = node.optional("name", YamlNode::text)?;
-    let is_external = match node.member("external") {
-        // The legacy syntax is `external: { name: ... }`.
-        Some(external) if external.member("name").is_some() => {
-            name = external.optional("name", YamlNode::text)?;
-            true
-        }
-        Some(external) => external.boolean()?,
-        None => false,
+    let name = node.optional("name", YamlNode::text)?;
+    let external = external_name(key, node, name.as_deref())?;
+
+    // The value must have exactly one source.
+    let file = node.optional("file", YamlNode::text)?;
+    let variable = node.optional("environment", YamlNode::text)?;
+    let content = node.optional("content", YamlNode::text)?.map(Zeroizing::new);
+    let source = match (file, variable, content, &external) {
+        (Some(file), None, None, None) => Source::File(file.into()),
+        (None, Some(variable), None, None) => Source::Environment(variable),
+        (None, None, Some(content), None) => Source::Content(content),
+        (None, None, None, Some(_)) => Source::External,
+        _ => return Err(ComposeError::Source { path: node.path().to_owned() }),
     };
 
-    let sources = [
-        node.optional("file", YamlNode::text)?.map(|file| Source::File(file.into())),
-        node.optional("environment", YamlNode::text)?.map(Source::Environment),
-        node.optional("content", YamlNode::text)?
-            .map(|content| Source::Content(Zeroizing::new(content))),
-        is_external.then_some(Source::External),
-    ];
-    let mut sources = sources.into_iter().flatten();
-    let (Some(source), None) = (sources.next(), sources.next()) else {
-        return Err(ComposeError::Source { path: node.path().to_owned() });
-    };
-
-    if is_external {
-        let key = ["labels", "template_driver"].into_iter().find(|key| node.member(key).is_some());
-        if let Some(key) = key {
-            return Err(ComposeError::External { path: node.path().to_owned(), key });
-        }
+    // The stack does not create an external object, so it cannot choose its settings.
+    let setting = ["labels", "template_driver"].into_iter().find(|key| node.member(key).is_some());
+    if external.is_some()
+        && let Some(key) = setting
+    {
+        return Err(ComposeError::External { path: node.path().to_owned(), key });
     }
 
-    let default_name =
-        if is_external { key.to_owned() } else { format!("{}_{key}", context.stack) };
     Ok(StackValue {
         key: key.to_owned(),
-        name: name.unwrap_or(default_name),
+        name: external.or(name).unwrap_or_else(|| format!("{}_{key}", context.stack)),
         labels: stack_labels(node.member("labels"), context.stack)?,
         template_driver: node.or_default("template_driver", YamlNode::text)?,
         source,

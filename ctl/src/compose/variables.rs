@@ -41,6 +41,7 @@ impl<'a> Variables<'a> {
         Ok(())
     }
 
+    /// Expands every string in `value`, in place. `path` is its position in the document.
     fn expand_value(&mut self, path: &str, value: &mut Value) -> Result<(), ComposeError> {
         match value {
             Value::String(text) => {
@@ -59,10 +60,12 @@ impl<'a> Variables<'a> {
                 }
             }
             Value::Object(members) => {
-                let is_secret = self.is_shown && path.starts_with("secrets.");
-                let expandable =
-                    members.iter_mut().filter(|(name, _)| !(is_secret && *name == "content"));
-                for (name, value) in expandable {
+                // A document that is printed must not reveal the value of a secret.
+                let hides_content = self.is_shown && path.starts_with("secrets.");
+                let skipped = if hides_content { Some("content") } else { None };
+                for (name, value) in
+                    members.iter_mut().filter(|(name, _)| Some(name.as_str()) != skipped)
+                {
                     self.expand_value(&format!("{path}.{name}"), value)?;
                 }
             }
@@ -71,27 +74,24 @@ impl<'a> Variables<'a> {
         Ok(())
     }
 
+    /// Expands `$$`, `$NAME` and `${...}`. `depth` is the number of enclosing references.
     fn expand_text(&mut self, text: &str, depth: usize) -> Result<String, ExpandError> {
         let mut filled = String::with_capacity(text.len());
         let mut rest = text;
 
         while let Some((before, after)) = rest.split_once('$') {
             filled.push_str(before);
-            rest = match after.chars().next() {
-                Some('$') => {
-                    filled.push('$');
-                    after.strip_prefix('$').unwrap_or_default()
-                }
-                Some('{') => {
-                    let (body, after) = split_braced(after).ok_or(ExpandError::Syntax)?;
-                    filled.push_str(&self.expand_reference(body, depth)?);
-                    after
-                }
-                _ => {
-                    let (name, after) = split_name(after).ok_or(ExpandError::Syntax)?;
-                    filled.push_str(&self.value(name));
-                    after
-                }
+            rest = if let Some(tail) = after.strip_prefix('$') {
+                filled.push('$');
+                tail
+            } else if after.starts_with('{') {
+                let (body, tail) = split_braced(after).ok_or(ExpandError::Syntax)?;
+                filled.push_str(&self.expand_reference(body, depth)?);
+                tail
+            } else {
+                let (name, tail) = split_name(after).ok_or(ExpandError::Syntax)?;
+                filled.push_str(&self.value(name));
+                tail
             };
         }
 
@@ -104,30 +104,26 @@ impl<'a> Variables<'a> {
         if depth == DEPTH_MAX {
             return Err(ExpandError::Syntax);
         }
+        let (name, mut modifier) = split_name(body).ok_or(ExpandError::Syntax)?;
+        if modifier.is_empty() {
+            return Ok(self.value(name));
+        }
 
-        let (name, modifier) = split_name(body).ok_or(ExpandError::Syntax)?;
-        let current = (self.lookup)(name);
-        let (current, modifier) = match modifier.strip_prefix(':') {
-            // With a colon, an empty variable counts as unset.
-            Some(modifier) if !modifier.is_empty() => {
-                (current.filter(|value| !value.is_empty()), modifier)
-            }
-            Some(_) => return Err(ExpandError::Syntax),
-            None => (current, modifier),
-        };
+        // With a colon, an empty variable counts as unset.
+        let mut value = (self.lookup)(name);
+        if let Some(rest) = modifier.strip_prefix(':') {
+            value = value.filter(|value| !value.is_empty());
+            modifier = rest;
+        }
 
-        let mut chars = modifier.chars();
-        let operator = chars.next();
-        let word = chars.as_str();
-        match (operator, current) {
-            (None, _) => Ok(self.value(name)),
-            (Some('-' | '?'), Some(value)) => Ok(value),
-            (Some('-'), None) | (Some('+'), Some(_)) => self.expand_text(word, depth + 1),
-            (Some('+'), None) => Ok(String::new()),
-            (Some('?'), None) => {
-                Err(ExpandError::Missing { name: name.to_owned(), reason: word.to_owned() })
-            }
-            (Some(_), _) => Err(ExpandError::Syntax),
+        // `-` supplies a default, `+` replaces a value that is set, and `?` requires a value.
+        let (operator, word) = modifier.split_at_checked(1).ok_or(ExpandError::Syntax)?;
+        match (operator, value) {
+            ("-" | "?", Some(value)) => Ok(value),
+            ("-", None) | ("+", Some(_)) => self.expand_text(word, depth + 1),
+            ("+", None) => Ok(String::new()),
+            ("?", None) => Err(ExpandError::Missing { name: name.into(), reason: word.into() }),
+            _ => Err(ExpandError::Syntax),
         }
     }
 

@@ -81,6 +81,19 @@ impl<'a> YamlNode<'a> {
         Ok(self.optional(name, parse)?.unwrap_or_default())
     }
 
+    /// Like `optional`, but stores the result in `field`. A missing member leaves it unchanged.
+    pub(super) fn overwrite<T>(
+        &self,
+        field: &mut T,
+        name: &str,
+        parse: impl FnOnce(&Self) -> Result<T, ComposeError>,
+    ) -> Result<(), ComposeError> {
+        if let Some(member) = self.member(name) {
+            *field = parse(&member)?;
+        }
+        Ok(())
+    }
+
     /// Returns all members except `x-` extensions.
     pub(super) fn members(&self) -> Result<Vec<(&'a str, Self)>, ComposeError> {
         let members = self.value.as_object().ok_or_else(|| self.type_error("a mapping"))?;
