@@ -12,7 +12,21 @@ pub const REMOTE_UID: u32 = u32::MAX - 1;
 
 /// Returns whether the record describes an action by the cluster itself rather than by a caller.
 pub fn has_no_caller(record: &AuditRecord) -> bool {
-    ClusterAction::NAMES.iter().any(|(_, name)| *name == record.call)
+    cluster_action(record).is_some()
+}
+
+/// Returns what the cluster did, if the record is about one of its own actions.
+pub fn cluster_action(record: &AuditRecord) -> Option<ClusterAction> {
+    ClusterAction::NAMES.iter().find(|(_, name)| *name == record.call).map(|(action, _)| *action)
+}
+
+pub fn code(record: &AuditRecord) -> Code {
+    Code::from_i32(record.outcome.cast_signed())
+}
+
+/// Returns whether the record marks a period in which opens may not have been recorded.
+pub fn is_gap(record: &AuditRecord) -> bool {
+    code(record) == Code::Ok && record.open.as_ref().is_some_and(|open| !open.gap.is_empty())
 }
 
 /// Returns whether the caller was remote, in which case its UID and PID are unknown.
@@ -20,23 +34,25 @@ pub fn is_remote(record: &AuditRecord) -> bool {
     !record.client_serial.is_empty() || (record.uid, record.pid) == (REMOTE_UID, 0)
 }
 
+/// Returns the details of a record that have no column of their own.
 pub fn notes(record: &AuditRecord) -> Vec<String> {
     let mut notes = Vec::new();
-    notes.extend((record.times > 1).then(|| format!("{} times", record.times)));
+    if record.times > 1 {
+        notes.push(format!("{} times", record.times));
+    }
 
     if let Some(open) = &record.open {
-        let has_several_tasks = open.task.bytes().all(|byte| byte == b'0');
-        let task = if has_several_tasks {
-            "several tasks".to_owned()
-        } else {
-            format!("task {}", shorten_id(&open.task))
+        // A reader that is not a task is already shown as the caller. An ID of zeros stands for
+        // several tasks.
+        let actor = match open.task.as_str() {
+            _ if !open.reader.is_empty() => String::new(),
+            id if id.bytes().all(|byte| byte == b'0') => "by several tasks ".to_owned(),
+            id => format!("by task {} ", shorten_id(id)),
         };
-        let actor = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
-        notes.extend([
-            format!("{actor}on {}", host(record)),
-            open.program.clone(),
-            open.gap.clone(),
-        ]);
+        notes.push(format!("{actor}on {}", host(record)));
+        notes.extend(
+            [&open.program, &open.gap].into_iter().filter(|text| !text.is_empty()).cloned(),
+        );
     }
 
     let client = format!("{} {}", record.client_serial, record.client);
@@ -50,14 +66,11 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
         ("by certificate ", client.trim()),
         ("note: ", &record.note),
     ];
-    notes.extend(
-        labeled_notes
-            .iter()
-            .filter(|(_, text)| !text.is_empty())
-            .map(|(label, text)| format!("{label}{text}")),
-    );
-
-    notes.retain(|note| !note.is_empty());
+    for (label, text) in labeled_notes {
+        if !text.is_empty() {
+            notes.push(format!("{label}{text}"));
+        }
+    }
     notes
 }
 
@@ -121,10 +134,8 @@ pub fn objects(record: &AuditRecord, separator: &str) -> String {
 
 /// Returns a record's outcome, such as `OK` or `NotFound`.
 pub fn outcome(record: &AuditRecord) -> String {
-    match Code::from_i32(record.outcome.cast_signed()) {
-        Code::Ok if record.open.as_ref().is_some_and(|open| !open.gap.is_empty()) => {
-            "Gap".to_owned()
-        }
+    match code(record) {
+        Code::Ok if is_gap(record) => "Gap".to_owned(),
         Code::Ok => "OK".to_owned(),
         code => format!("{code:?}"),
     }

@@ -1,44 +1,49 @@
 //! Describes an audit record as a sentence, such as "alice rotated prod/shop/db to v4".
 
+use coffer_core::access::Call;
+use coffer_core::audit::ClusterAction;
 use coffer_core::words::truncated_list;
-use coffer_proto::v1::{AuditObject, AuditRecord};
+use coffer_proto::v1::AuditRecord;
 use coffer_shared::wording::audit as wording;
+use tonic::Code;
 
 const OBJECTS_SHOWN: usize = 3;
+/// The `call` of a record about a file that a process opened.
+const OPEN: &str = "open";
 
 /// Returns what the caller did or tried to do. The sentence lacks its subject.
 pub(super) fn predicate(record: &AuditRecord) -> String {
     let phrase = phrase(record).unwrap_or("make a call between nodes");
     let (verb, rest) = phrase.split_once(' ').unwrap_or((phrase, ""));
-    let verb = if record.outcome == 0 { past_tense(verb) } else { format!("tried to {verb}") };
+    let has_succeeded = wording::code(record) == Code::Ok;
+    let verb = if has_succeeded { past_tense(verb) } else { format!("tried to {verb}") };
 
-    let Some((before, (noun, after))) =
-        rest.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
-    else {
-        return format!("{verb} {rest}");
+    let Some((before, rest)) = rest.split_once('{') else { return format!("{verb} {rest}") };
+    let (placeholder, after) = rest.split_once('}').expect("every phrase closes its braces");
+    let (noun, preposition) = placeholder.split_once('|').unwrap_or((placeholder, "at"));
+
+    let names = object_names(record, preposition);
+    let objects = match (noun.strip_prefix("a "), names.as_slice()) {
+        (_, []) => format!("{noun}{after}"),
+        (Some(kind @ ("service" | "volume")), [name]) => format!("{kind} {name}{after}"),
+        // A service or volume comes before the secrets that it is granted.
+        (Some(kind @ ("service" | "volume")), [name, granted @ ..]) => {
+            format!("{kind} {name}{after}, with {}", truncated_list(granted, OBJECTS_SHOWN))
+        }
+        (_, names) => format!("{}{after}", truncated_list(names, OBJECTS_SHOWN)),
     };
-    let (noun, preposition) = noun.split_once('|').unwrap_or((noun, "at"));
+    format!("{verb} {before}{objects}")
+}
 
-    let names = record.objects.iter().filter(|object| !object.name.is_empty());
+/// Names the objects that the reader may see, each with its version if it has one.
+fn object_names(record: &AuditRecord, preposition: &str) -> Vec<String> {
+    let visible = record.objects.iter().filter(|object| !object.name.is_empty());
     let opened = record.open.as_ref().map(|open| open.version);
-    let describe = |object: &AuditObject| match opened.unwrap_or_else(|| object.version.into()) {
+    let names = visible.map(|object| match opened.unwrap_or_else(|| object.version.into()) {
         0 => object.name.clone(),
         version => format!("{} {preposition} v{version}", object.name),
-    };
-    let mut names = names.map(describe).collect::<Vec<_>>();
-
-    // A service or volume comes before the secrets that it is granted.
-    let holder_kind = noun.strip_prefix("a ").filter(|kind| matches!(*kind, "service" | "volume"));
-    if let (Some(kind), Some(name)) = (holder_kind, names.first_mut()) {
-        *name = format!("{kind} {name}");
-    }
-    let is_granted = holder_kind.is_some() && names.len() > 1;
-    let granted = if is_granted { names.split_off(1) } else { Vec::new() };
-
-    let objects =
-        if names.is_empty() { noun.to_owned() } else { truncated_list(&names, OBJECTS_SHOWN) };
-    let with = if is_granted { ", with " } else { "" };
-    format!("{verb} {before}{objects}{after}{with}{}", truncated_list(&granted, OBJECTS_SHOWN))
+    });
+    names.collect()
 }
 
 pub(super) fn subject(record: &AuditRecord) -> String {
@@ -51,14 +56,16 @@ pub(super) fn subject(record: &AuditRecord) -> String {
 
 /// Names the outcome of a call that did not succeed.
 pub(super) fn failure(record: &AuditRecord) -> Option<&'static str> {
-    Some(match wording::outcome(record).as_str() {
-        "OK" => return None,
-        "Gap" => "Gap",
-        "PermissionDenied" => "Denied",
-        "Unauthenticated" => "Not logged in",
-        "NotFound" => "Not found",
-        "InvalidArgument" | "AlreadyExists" | "FailedPrecondition" | "Aborted" => "Refused",
-        "ResourceExhausted" => "Limit reached",
+    Some(match wording::code(record) {
+        Code::Ok if wording::is_gap(record) => "Gap",
+        Code::Ok => return None,
+        Code::PermissionDenied => "Denied",
+        Code::Unauthenticated => "Not logged in",
+        Code::NotFound => "Not found",
+        Code::InvalidArgument | Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted => {
+            "Refused"
+        }
+        Code::ResourceExhausted => "Limit reached",
         _ => "Failed",
     })
 }
@@ -73,163 +80,200 @@ fn past_tense(verb: &str) -> String {
         "stop" => "stopped".to_owned(),
         "withdraw" => "withdrew".to_owned(),
         _ if verb.ends_with('e') => format!("{verb}d"),
-        _ => {
-            verb.strip_suffix('y').map_or_else(|| format!("{verb}ed"), |stem| format!("{stem}ied"))
-        }
+        _ if let Some(stem) = verb.strip_suffix('y') => format!("{stem}ied"),
+        _ => format!("{verb}ed"),
     }
 }
 
 /// Returns a phrase that starts with a verb. The record's objects replace the noun in braces, and
 /// the word after `|` comes before their versions.
 fn phrase(record: &AuditRecord) -> Option<&'static str> {
-    let call = record.call.trim_start_matches("/coffer.v1.");
-    let has_version = |object: &AuditObject| object.version > 0;
-    let (service, method) = call.split_once('/').unwrap_or((call, ""));
-    Some(match (service, method) {
-        ("open", _) if failure(record) == Some("Gap") => "miss some opens",
-        ("open", _) => "open {a file}",
-        ("audit", _) => "note an event in the audit log",
-        ("canary", _) => "finish the canary of {a secret}",
-        ("rotation", _) => "advance the scheduled rotation of {a secret}",
-        ("purge", _) | ("Secrets", "Purge") => "purge {a secret}",
-        ("certificate issued", _) | ("Certs", "Sign") => "issue a certificate",
-        ("certificate revoked", _) | ("Certs", "Revoke") => "revoke a certificate",
-        ("workload CA", _) | ("CertAuthority", "Rotate" | "Import") => "change the workload CA",
-        ("ACME account", _) => "change an ACME account",
-        ("deregistration", _) | ("Registrations", "Deregister") => "deregister an instance",
+    if let Some(call) = Call::from_path(&record.call) {
+        return call_phrase(call, record);
+    }
+    if record.call == OPEN {
+        return Some(if wording::is_gap(record) { "miss some opens" } else { "open {a file}" });
+    }
 
-        // A dry run is not in the Raft log.
-        ("Secrets", "Rotate") if record.outcome == 0 && record.index == 0 => {
-            "check a change to {secrets}"
-        }
-        ("Secrets", "Rotate") if !record.objects.iter().all(has_version) => "change {secrets|to}",
-        ("Secrets" | "Configs", "Rotate") => "rotate {a value|to}",
-        ("Secrets", "Create") => "create {a secret}",
-        ("Configs", "Create") => "create {a config}",
-        ("Secrets", "Read") | ("Kv", "Get") => "read {a secret}",
-        ("Secrets" | "Kv", "List") => "list secrets",
-        ("Configs", "List") => "list configs",
-        ("Secrets" | "Kv", "Inspect") | ("Rollouts", "WatchSecret") => "look at {a secret}",
-        ("Configs", "Inspect") | ("Rollouts", "WatchConfig") => "look at {a config}",
-        ("Secrets" | "Kv", "Remove") => "delete {a secret}",
-        ("Configs", "Remove") => "delete {a config}",
-        ("Secrets", "ListDeleted") => "list the trash",
-        ("Secrets", "Undelete") => "undelete {a secret}",
-        ("Secrets", "PlanTransfer") => "check a rename or copy of {a secret}",
-        ("Secrets", "Rename") => "rename {a secret}",
-        ("Secrets", "Copy") => "copy {a secret}",
-        ("Secrets", "Schedule") => "set the schedule of {a secret}",
-        ("Secrets", "Unschedule") => "remove the schedule of {a secret}",
-        ("Secrets", "StartRound") => "start a round of {a secret}",
-        ("Secrets", "CancelRound") => "stop a round of {a secret}",
-        ("Secrets" | "Configs", "Activate") => "switch {a value|to}",
-        ("Secrets" | "Configs", "Rollback") => "roll back {a value|to}",
-        ("Secrets" | "Configs", "Destroy") => "destroy a version of {a value}",
-        ("Secrets" | "Configs", "Update") | ("Kv", "Configure") => {
+    Some(match wording::cluster_action(record)? {
+        ClusterAction::Other | ClusterAction::RecordsDropped => "note an event in the audit log",
+        ClusterAction::Canary => "finish the canary of {a secret}",
+        ClusterAction::Rotation => "advance the scheduled rotation of {a secret}",
+        ClusterAction::Purge => "purge {a secret}",
+        ClusterAction::CertificateIssued => "issue a certificate",
+        ClusterAction::CertificateRevoked => "revoke a certificate",
+        ClusterAction::WorkloadCa => "change the workload CA",
+        ClusterAction::AcmeAccount => "change an ACME account",
+        ClusterAction::Deregistration => "deregister an instance",
+    })
+}
+
+/// Returns the phrase for a call, or `None` if only nodes make that call.
+fn call_phrase(call: Call, record: &AuditRecord) -> Option<&'static str> {
+    // A dry run succeeds without an entry in the Raft log.
+    let is_dry_run = wording::code(record) == Code::Ok && record.index == 0;
+    let all_have_versions = record.objects.iter().all(|object| object.version > 0);
+
+    Some(match call {
+        Call::SecretsRotate if is_dry_run => "check a change to {secrets}",
+        Call::SecretsRotate if !all_have_versions => "change {secrets|to}",
+        Call::SecretsRotate | Call::ConfigsRotate => "rotate {a value|to}",
+        Call::SecretsCreate => "create {a secret}",
+        Call::ConfigsCreate => "create {a config}",
+        Call::SecretsRead | Call::KvGet => "read {a secret}",
+        Call::SecretsList | Call::KvList => "list secrets",
+        Call::ConfigsList => "list configs",
+        Call::SecretsInspect | Call::KvInspect | Call::RolloutsWatchSecret => "look at {a secret}",
+        Call::ConfigsInspect | Call::RolloutsWatchConfig => "look at {a config}",
+        Call::SecretsRemove | Call::KvRemove => "delete {a secret}",
+        Call::ConfigsRemove => "delete {a config}",
+        Call::SecretsPurge => "purge {a secret}",
+        Call::SecretsListDeleted => "list the trash",
+        Call::SecretsUndelete => "undelete {a secret}",
+        Call::SecretsPlanTransfer => "check a rename or copy of {a secret}",
+        Call::SecretsRename => "rename {a secret}",
+        Call::SecretsCopy => "copy {a secret}",
+        Call::SecretsSchedule => "set the schedule of {a secret}",
+        Call::SecretsUnschedule => "remove the schedule of {a secret}",
+        Call::SecretsStartRound => "start a round of {a secret}",
+        Call::SecretsCancelRound => "stop a round of {a secret}",
+        Call::SecretsActivate | Call::ConfigsActivate => "switch {a value|to}",
+        Call::SecretsRollback | Call::ConfigsRollback => "roll back {a value|to}",
+        Call::SecretsDestroy | Call::ConfigsDestroy => "destroy a version of {a value}",
+        Call::SecretsUpdate | Call::ConfigsUpdate | Call::KvConfigure => {
             "change the settings of {a value}"
         }
-        ("Kv" | "ConsulKv", "Put") => "set {a value|to}",
-        ("Kv", "Mark") => "delete, undelete or destroy versions of {a secret}",
-        ("Mounts", "List" | "Inspect") => "look at the mounts",
-        ("Mounts", _) => "change a mount",
-        ("ConsulKv", "Get" | "List") => "read {Consul keys}",
-        ("ConsulKv", _) => "delete {Consul keys}",
+        Call::KvPut | Call::ConsulKvPut => "set {a value|to}",
+        Call::KvMark => "delete, undelete or destroy versions of {a secret}",
+        Call::MountsList | Call::MountsInspect => "look at the mounts",
+        Call::MountsConfigure | Call::MountsRemove => "change a mount",
+        Call::ConsulKvGet | Call::ConsulKvList => "read {Consul keys}",
+        Call::ConsulKvDelete => "delete {Consul keys}",
 
-        ("Services", "CreateService") => "create {a service}",
-        ("Services", "UpdateService") => "update {a service}",
-        ("Services", "Rollback") => "roll back {a service}",
-        ("Services", "Remove") => "remove {a service}",
-        ("Services", "Kill") => "kill tasks of {a service}",
-        ("Services", "Logs") => "read the logs of {a service}",
-        ("Services", "ListServices") => "list services",
-        ("Services", _) => "look at {a service}",
-        ("Volumes", "CreateVolume") => "create {a volume}",
-        ("Volumes", "UpdateVolume") => "update {a volume}",
-        ("Volumes", "EvictVolume") => "evict {a volume} from a node",
-        ("Volumes", "RemoveVolume") => "remove {a volume}",
-        ("Volumes", "ListVolumes") => "list volumes",
-        ("Volumes", _) => "look at {a volume}",
-        ("Catalog" | "ConsulStatus", _) | ("Registrations", "List") => "look at the catalog",
-        ("Registrations", "Register") => "register an instance",
-        ("Registrations", _) => "update an instance's check",
+        Call::ServicesCreate => "create {a service}",
+        Call::ServicesUpdate => "update {a service}",
+        Call::ServicesRollback => "roll back {a service}",
+        Call::ServicesRemove => "remove {a service}",
+        Call::ServicesKill => "kill tasks of {a service}",
+        Call::ServicesLogs => "read the logs of {a service}",
+        Call::ServicesList => "list services",
+        Call::ServicesInspect
+        | Call::ServicesTasks
+        | Call::ServicesWatch
+        | Call::ServicesAttach => "look at {a service}",
+        Call::VolumesCreate => "create {a volume}",
+        Call::VolumesUpdate => "update {a volume}",
+        Call::VolumesEvict => "evict {a volume} from a node",
+        Call::VolumesRemove => "remove {a volume}",
+        Call::VolumesList => "list volumes",
+        Call::VolumesInspect | Call::VolumesWatch => "look at {a volume}",
+        Call::CatalogServices
+        | Call::CatalogInstances
+        | Call::CatalogNodes
+        | Call::ConsulStatusDescribe
+        | Call::RegistrationsList => "look at the catalog",
+        Call::RegistrationsDeregister => "deregister an instance",
+        Call::RegistrationsRegister => "register an instance",
+        Call::RegistrationsUpdateCheck => "update an instance's check",
 
-        ("Access", "Challenge") => "start a login",
-        ("Access" | "Sessions", "Login") => "log in",
-        ("Access", "Logout") | ("Sessions", "Revoke") => "end a session",
-        ("Access", "WhoAmI") | ("Sessions", "Lookup") => "look at their own login",
-        ("Access", "CanI" | "Who") => "check a permission",
-        ("Access", "List" | "ListIssuers") | ("Policy", "Export") => "look at the access policy",
-        ("Access", "Grant") => "grant a role",
-        ("Access", "Revoke") => "revoke a role",
-        ("Access", "Invite") => "invite someone",
-        ("Access", "UpdateIdentity") => "change an identity",
-        ("Access", "UpdateGroup") => "change a group",
-        ("Access", "Remove") => "remove an identity or group",
-        ("Access", "LoginLine") => "get the login line",
-        ("Access", "AddLogin") => "add a login",
-        ("Access", "SetIssuer") => "set an issuer",
-        ("Access", "RemoveIssuer") => "remove an issuer",
-        ("Sessions", "Create") => "create a child token",
-        ("Sessions", "Renew") => "renew a session",
-        ("Requests", "Create") => "request access",
-        ("Requests", "List") => "list access requests",
-        ("Requests", "Approve") => "approve a request",
-        ("Requests", "Deny") => "deny a request",
-        ("Requests", "Withdraw") => "withdraw a request",
-        ("Policy", "Plan") => "check a policy file",
-        ("Policy", "Apply") => "apply a policy file",
-        ("Policy", "Exposure") => "get an exposure report",
-        ("Policy", "ListCases") => "list cases",
-        ("Policy", "ChangeCase") => "change a case",
+        Call::AccessChallenge => "start a login",
+        Call::AccessLogin | Call::SessionsLogin => "log in",
+        Call::AccessLogout | Call::SessionsRevoke => "end a session",
+        Call::AccessWhoAmI | Call::SessionsLookup => "look at their own login",
+        Call::AccessCanI | Call::AccessWho => "check a permission",
+        Call::AccessList | Call::AccessListIssuers | Call::PolicyExport => {
+            "look at the access policy"
+        }
+        Call::AccessGrant => "grant a role",
+        Call::AccessRevoke => "revoke a role",
+        Call::AccessInvite => "invite someone",
+        Call::AccessUpdateIdentity => "change an identity",
+        Call::AccessUpdateGroup => "change a group",
+        Call::AccessRemove => "remove an identity or group",
+        Call::AccessLoginLine => "get the login line",
+        Call::AccessAddLogin => "add a login",
+        Call::AccessSetIssuer => "set an issuer",
+        Call::AccessRemoveIssuer => "remove an issuer",
+        Call::SessionsCreate => "create a child token",
+        Call::SessionsRenew => "renew a session",
+        Call::RequestsCreate => "request access",
+        Call::RequestsList => "list access requests",
+        Call::RequestsApprove => "approve a request",
+        Call::RequestsDeny => "deny a request",
+        Call::RequestsWithdraw => "withdraw a request",
+        Call::PolicyPlan => "check a policy file",
+        Call::PolicyApply => "apply a policy file",
+        Call::PolicyExposure => "get an exposure report",
+        Call::PolicyListCases => "list cases",
+        Call::PolicyChangeCase => "change a case",
 
-        ("Certs", "Renew") => "renew the certificates of {a service}",
-        ("Certs" | "NodeCerts", _) => "look at certificates",
-        ("CertProfiles", "List") => "list certificate profiles",
-        ("CertProfiles", "Put") => "set a certificate profile",
-        ("CertProfiles", _) => "remove a certificate profile",
-        ("CertAuthority", "Request") => "request a certificate for the workload CA",
-        ("CertAuthority", _) | ("Public", "Download") => "look at the workload CA",
-        ("AcmeKeys", "Create") => "create an ACME key",
-        ("AcmeKeys", "List") => "list ACME keys",
-        ("AcmeKeys", "Remove") => "remove an ACME key",
-        ("AcmeKeys", _) => "resume an ACME key",
-        ("Acme", _) => "make an ACME request",
-        ("Roots", "Status" | "Watch") => "look at the root CA",
-        ("Roots", "Abort") => "abort the rotation of the root CA",
-        ("Roots", _) => "change the root CA",
+        Call::CertsSign => "issue a certificate",
+        Call::CertsRevoke => "revoke a certificate",
+        Call::CertsRenew => "renew the certificates of {a service}",
+        Call::CertsList
+        | Call::CertsInspect
+        | Call::CertsTasks
+        | Call::NodeCertsLog
+        | Call::NodeCertsVerifyLog
+        | Call::NodeCertsCrl
+        | Call::NodeCertsTimeline => "look at certificates",
+        Call::CertProfilesList => "list certificate profiles",
+        Call::CertProfilesPut => "set a certificate profile",
+        Call::CertProfilesRemove => "remove a certificate profile",
+        Call::CertAuthorityRotate | Call::CertAuthorityImport => "change the workload CA",
+        Call::CertAuthorityRequest => "request a certificate for the workload CA",
+        Call::CertAuthorityRoots | Call::CertAuthorityStatus | Call::PublicDownload => {
+            "look at the workload CA"
+        }
+        Call::AcmeKeysCreate => "create an ACME key",
+        Call::AcmeKeysList => "list ACME keys",
+        Call::AcmeKeysRemove => "remove an ACME key",
+        Call::AcmeKeysResume => "resume an ACME key",
+        Call::AcmeNonce | Call::AcmeSubmit | Call::AcmeRenewal => "make an ACME request",
+        Call::RootsStatus | Call::RootsWatch => "look at the root CA",
+        Call::RootsAbort => "abort the rotation of the root CA",
+        Call::RootsRotate | Call::RootsSignBy => "change the root CA",
 
-        ("Cluster", "Init") => "create the cluster",
-        ("Cluster", "Join") => "join a cluster",
-        ("Cluster", "Leave") => "leave the cluster",
-        ("Cluster", "JoinTokens") => "read the join tokens",
-        ("Cluster", "RotateToken") => "rotate a join token",
-        ("Cluster", "RotateKeys") => "rotate the encryption keys",
-        ("Cluster", "Update") => "change the cluster's settings",
-        ("Cluster", "Time") => "check or set the cluster's time",
-        ("Cluster", "UnlockKey") => "get an unlock key",
-        ("Cluster", "ActivateUnlockKey") => "activate an unlock key",
-        ("Cluster", "Unlock") => "unlock a manager",
-        ("Cluster" | "Monitor" | "Public", _) => "look at the cluster's status",
-        ("Nodes", "List") => "list nodes",
-        ("Nodes", "Inspect") => "look at {a node}",
-        ("Nodes", "Update") => "update {a node}",
-        ("Nodes", "Remove") => "remove {a node}",
-        ("Nodes", "Reenroll") => "reenroll {a node}",
-        ("Nodes", "Renew") => "renew the certificate of {a node}",
-        ("Nodes", "Confirm") => "confirm {a node}",
-        ("Tokens", "Create") => "create a join token",
-        ("Tokens", "List") => "list join tokens",
-        ("Tokens", "Revoke") => "revoke a join token",
-        ("Backup", "Save") => "save a backup",
-        ("Backup", "Schedule") => "schedule backups",
-        ("Backup", "FinishRestore") => "finish a restore",
-        ("Backup", _) => "restore from a backup",
-        ("Webhook", "Set") => "set the webhook",
-        ("Webhook", "Remove") => "remove the webhook",
-        ("Webhook", _) => "check the webhook",
-        ("Events", _) => "watch events",
-        ("Audit", "Query") => "search the audit log",
-        ("Audit", _) => "verify the audit log",
+        Call::ClusterInit => "create the cluster",
+        Call::ClusterJoin => "join a cluster",
+        Call::ClusterLeave => "leave the cluster",
+        Call::ClusterJoinTokens => "read the join tokens",
+        Call::ClusterRotateToken => "rotate a join token",
+        Call::ClusterRotateKeys => "rotate the encryption keys",
+        Call::ClusterUpdate => "change the cluster's settings",
+        Call::ClusterTime => "check or set the cluster's time",
+        Call::ClusterUnlockKey => "get an unlock key",
+        Call::ClusterActivateUnlockKey => "activate an unlock key",
+        Call::ClusterUnlock => "unlock a manager",
+        Call::ClusterInspect
+        | Call::ClusterKeyStatus
+        | Call::ClusterWatchKeys
+        | Call::ClusterStatus
+        | Call::ClusterApiPort
+        | Call::ClusterAwaitLock
+        | Call::MonitorHeartbeats
+        | Call::MonitorOverview
+        | Call::PublicHealth => "look at the cluster's status",
+        Call::NodesList => "list nodes",
+        Call::NodesInspect => "look at {a node}",
+        Call::NodesUpdate => "update {a node}",
+        Call::NodesRemove => "remove {a node}",
+        Call::NodesReenroll => "reenroll {a node}",
+        Call::NodesRenew => "renew the certificate of {a node}",
+        Call::NodesConfirm => "confirm {a node}",
+        Call::TokensCreate => "create a join token",
+        Call::TokensList => "list join tokens",
+        Call::TokensRevoke => "revoke a join token",
+        Call::BackupSave => "save a backup",
+        Call::BackupSchedule => "schedule backups",
+        Call::BackupFinishRestore => "finish a restore",
+        Call::BackupRestore | Call::BackupRestoreSecrets => "restore from a backup",
+        Call::WebhookSet => "set the webhook",
+        Call::WebhookRemove => "remove the webhook",
+        Call::WebhookInspect | Call::WebhookTest => "check the webhook",
+        Call::EventsWatch => "watch events",
+        Call::AuditQuery => "search the audit log",
+        Call::AuditVerify | Call::AuditCheckpoint => "verify the audit log",
         _ => return None,
     })
 }
