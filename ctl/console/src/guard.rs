@@ -84,8 +84,9 @@ impl Guard {
             return Break(refuse("Request refused", "The console accepts only its own forms."));
         }
 
-        let target = request.uri.path_and_query().map_or("", |target| target.as_str());
-        let target = target.strip_prefix('/').unwrap_or_default();
+        // The screens need both the session cookie and the secret first segment of the path.
+        let address = request.uri.path_and_query().map_or("", |address| address.as_str());
+        let target = address.strip_prefix('/').unwrap_or_default();
         let (first, rest) = target.split_once('/').unwrap_or((target, ""));
         if has_cookie(request, SESSION_COOKIE, &self.session)
             && self.path.equals(first.as_bytes())

@@ -185,17 +185,19 @@ impl Feed {
             }
     }
 
-    /// Returns `None` while it is too early to tell whether the page is current.
+    /// Describes the state of the connection. Returns `None` while it is too early to tell whether
+    /// the page is current.
     fn view<'a>(&self, health: &'a Health) -> Option<ConnectionView<'a>> {
         let is_live = matches!(self.content, Content::Live(_));
+        let has_content = !is_live || self.sent_fragment.is_some();
+        let is_starting = self.sent_view.is_empty() && self.changed_at.elapsed() < SILENCE_MAX;
         let error = match (&health.latest, &self.content) {
             (Some(Err(error)), _) | (_, Content::Failed(error)) => Some(error.clone()),
-            (Some(Ok(_)), _) if !is_live || self.sent_fragment.is_some() => None,
-            _ if self.sent_view.is_empty() && self.changed_at.elapsed() < SILENCE_MAX => {
-                return None;
-            }
+            (Some(Ok(_)), _) if has_content => None,
+            _ if is_starting => return None,
             _ => Some(no_response().into()),
         };
+
         let badge = match &error {
             Some(error) if error.needs_login() => Tone::Bad.badge("Logged out"),
             Some(error) if error.is_temporary() => Tone::Bad.badge("Offline"),
@@ -203,13 +205,18 @@ impl Feed {
             None if is_live => Tone::Good.badge("Live"),
             None => Tone::Good.badge("Connected"),
         };
+        let has_reconnected = health.reconnects != self.reconnects;
+        let is_outdated = match &self.content {
+            Content::Snapshot(snapshot) => has_reconnected || snapshot.is_outdated(health),
+            Content::Live(_) | Content::Failed(_) | Content::ErrorPage => false,
+        };
+
         Some(ConnectionView {
             badge,
             identity: health.heartbeat().map_or("", |latest| &latest.identity),
             // An error page already shows the problem.
             error: error.filter(|_| !matches!(self.content, Content::ErrorPage)),
-            is_outdated: matches!(&self.content, Content::Snapshot(snapshot)
-                if health.reconnects != self.reconnects || snapshot.is_outdated(health)),
+            is_outdated,
         })
     }
 }

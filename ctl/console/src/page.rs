@@ -46,6 +46,8 @@ pub(crate) struct Page {
     status: StatusCode,
     /// The URL of the page's event stream.
     feed: String,
+    /// Whether that stream updates the page, rather than only reporting on the connection.
+    is_live: bool,
 }
 
 impl Page {
@@ -53,7 +55,7 @@ impl Page {
         let title = title.to_owned();
         let body = body.to_string();
         let feed = "live".to_owned();
-        Self { section, title, body, status: StatusCode::OK, feed }
+        Self { section, title, body, status: StatusCode::OK, feed, is_live: false }
     }
 
     pub(crate) fn with_status(self, status: StatusCode) -> Self {
@@ -62,12 +64,12 @@ impl Page {
 
     /// Updates the page from a URL that responds with `live::respond`.
     pub(crate) fn with_feed(self, feed: String) -> Self {
-        Self { feed, ..self }
+        Self { feed, is_live: true, ..self }
     }
 
     /// Marks the page as outdated once an object of this kind changes after this log index.
     pub(crate) fn outdated_by(self, kind: &'static str, index: u64) -> Self {
-        self.with_feed(format!("live?kind={kind}&after={index}"))
+        Self { feed: format!("live?kind={kind}&after={index}"), is_live: false, ..self }
     }
 }
 
@@ -87,7 +89,7 @@ struct Frame {
     loaded: Option<Moment>,
 }
 
-/// Renders a handler's page inside the frame.
+/// Renders a handler's page inside the frame. Other responses pass through unchanged.
 pub(crate) async fn frame(
     State(cluster): State<Cluster>,
     method: Method,
@@ -99,7 +101,10 @@ pub(crate) async fn frame(
         return Response::from_parts(head, body);
     };
 
-    if let Some(error) = head.extensions.remove::<ConsoleError>().filter(|_| method == Method::GET)
+    // Only a GET can safely be repeated.
+    let can_reload = method == Method::GET;
+    if let Some(error) = head.extensions.remove::<ConsoleError>()
+        && can_reload
     {
         // An `EventSource` cannot read an error response.
         if headers.get(ACCEPT).is_some_and(|media_type| media_type == live::EVENT_STREAM) {
@@ -110,7 +115,7 @@ pub(crate) async fn frame(
         }
     }
 
-    let is_snapshot = method == Method::GET && !page.feed.starts_with("live-");
+    let is_snapshot = can_reload && !page.is_live;
     let frame = Frame {
         page,
         context: cluster.environment.name(),
@@ -118,6 +123,7 @@ pub(crate) async fn frame(
         loaded: is_snapshot.then(|| Moment::new(cluster.now(), cluster.now())),
     };
 
+    // The length is that of the empty body that the frame replaces.
     head.headers.remove(CONTENT_LENGTH);
     (head, Html(frame.to_string())).into_response()
 }

@@ -55,6 +55,7 @@ pub fn exec(args: &[OsString]) -> String {
     message
 }
 
+/// Prepares the container or process that `args` start, and runs runc. Returns only on failure.
 fn become_runc(args: &[OsString]) -> io::Error {
     let Some((run_dir, args)) = args.split_first() else {
         return io::Error::other("only Docker runs this command; see 'coffer volume setup-docker'");
@@ -68,17 +69,20 @@ fn become_runc(args: &[OsString]) -> io::Error {
                 return error;
             }
         }
-        // Only a container's creation may fail because of Coffer.
+        // If this fails, run the process as it is. Only a creation may fail because of Coffer.
         Some("exec") => process = prepare_process(&args).ok(),
         _ => {}
     }
 
-    let path = args.iter_mut().skip_while(|word| *word != "--process").nth(1);
-    if let Some((path, file)) = path.zip(process.as_ref()) {
+    // Point runc at our copy of the process, whose descriptor it inherits.
+    if let Some(file) = &process
+        && let Some(path) = args.iter_mut().skip_while(|word| *word != "--process").nth(1)
+    {
         *path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
     }
 
-    io::Error::other(format!("cannot run runc: {}", Command::new("runc").args(args).exec()))
+    let error = Command::new("runc").args(args).exec();
+    io::Error::other(format!("cannot run runc: {error}"))
 }
 
 fn runc_command(args: &[OsString]) -> Option<&str> {
@@ -105,6 +109,7 @@ fn entries(env: &Value) -> impl Iterator<Item = &str> {
     env.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
+/// Rewrites a container's `config.json` with its volumes' variables and its placeholders' values.
 fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
     let bundle = option(args, "--bundle").unwrap_or_else(|| Path::new("."));
     if !private_file::is_in_memory(bundle) {
@@ -114,9 +119,9 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
         )));
     }
 
+    // The container's ID is runc's last argument.
     let id = args.last().and_then(|id| id.to_str()).unwrap_or_default();
-    let path = bundle.join(CONFIG);
-    let mut config = read_json(&path)?;
+    let mut config = read_json(&bundle.join(CONFIG))?;
 
     let process = &config["process"];
     let texts = entries(&process["env"]).chain(entries(&process["args"]));
@@ -127,18 +132,20 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
         .into_iter()
         .partition(|(name, _)| name.contains(':'));
     if let Some(unknown) = references.iter().find(|reference| !values.contains_key(**reference)) {
+        let (_, name) = placeholder::split(unknown);
         return Err(io::Error::other(format!(
-            "the placeholder for {:?} belongs to no volume of this container: run 'coffer import compose' in the app's directory",
-            placeholder::split(unknown).1
+            "the placeholder for {name:?} belongs to no volume of this container: run 'coffer import compose' in the app's directory"
         )));
     }
 
+    // The volumes' variables replace those of the same name.
     fill_in(&mut config["process"], &values);
     let original = config["process"]["env"].take();
     let kept = entries(&original).filter(|entry| !variables.contains_key(variable_name(entry)));
     let added = variables.iter().map(|(name, value)| format!("{name}={value}"));
     config["process"]["env"] = kept.map(str::to_owned).chain(added).collect();
 
+    // `prepare_process` needs the first two files, to give later processes the same values.
     for (name, json) in [(ORIGINAL, original), (VALUES, json!(values)), (CONFIG, config)] {
         private_file::replace(&bundle.join(name), json.to_string().as_bytes())
             .map_err(io::Error::other)?;
@@ -169,19 +176,14 @@ fn fetch_all(
     config: &Value,
     references: &BTreeSet<&str>,
 ) -> io::Result<Values> {
-    let volumes_dir = run_dir.join("volumes/shown");
-    let volumes = config["mounts"].as_array().into_iter().flatten().filter_map(|mount| {
-        let name = Path::new(mount["source"].as_str()?).strip_prefix(&volumes_dir).ok()?;
-        Some((mount["destination"].as_str()?, ServiceName::parse(name.to_str()?).ok()?))
-    });
-
+    // This stays `None` if no volume provides variables.
     let mut all: Option<Values> = None;
-    for volume in volumes.collect::<BTreeMap<_, _>>().values() {
-        let words = [id, volume.as_str()].into_iter().chain(references.iter().copied());
-        let response = fetch(run_dir, &words.collect::<Vec<_>>().join(" ")).map_err(|error| {
-            io::Error::other(format!(
-                "volume {volume} {UNAVAILABLE}: cofferd does not respond ({error})"
-            ))
+    for volume in mounted_volumes(run_dir, config).values() {
+        let mut words = vec![id, volume.as_str()];
+        words.extend(references);
+        let response = fetch(run_dir, &words.join(" ")).map_err(|error| {
+            let text = format!("volume {volume} {UNAVAILABLE}: cofferd does not respond ({error})");
+            io::Error::other(text)
         })?;
         if let Some(more) = decode_variables(&response).map_err(io::Error::other)? {
             all.get_or_insert_default().extend(more);
@@ -191,6 +193,16 @@ fn fetch_all(
     all.ok_or_else(|| {
         io::Error::other("this container mounts no volume that is meant for variables: see 'coffer volume update --env', or remove 'runtime: coffer'")
     })
+}
+
+/// Returns the Coffer volumes that a container mounts, by their destination.
+fn mounted_volumes<'a>(run_dir: &Path, config: &'a Value) -> BTreeMap<&'a str, ServiceName> {
+    let volumes_dir = run_dir.join("volumes/shown");
+    let volumes = config["mounts"].as_array().into_iter().flatten().filter_map(|mount| {
+        let name = Path::new(mount["source"].as_str()?).strip_prefix(&volumes_dir).ok()?;
+        Some((mount["destination"].as_str()?, ServiceName::parse(name.to_str()?).ok()?))
+    });
+    volumes.collect()
 }
 
 /// Asks the daemon for a volume's variables. The engine would not try again, so this does.

@@ -56,7 +56,7 @@ pub fn append(text: &mut String, name: &str, value: &str) {
     text.extend([name, "=", &quote(value), "\n"]);
 }
 
-/// Returns a value with the plainest quoting that keeps it.
+/// Quotes a value as lightly as possible: not at all, with single quotes, or with double quotes.
 pub fn quote(value: &str) -> Zeroizing<String> {
     // An escape has at most five bytes. Growing would leave a copy in memory.
     let mut text = Zeroizing::new(String::with_capacity(5 * value.len() + 2));
@@ -65,7 +65,10 @@ pub fn quote(value: &str) -> Zeroizing<String> {
         text.push_str(value);
         return text;
     }
-    if !value.contains(|c: char| "'\\".contains(c) || c.is_control() && c != '\n') {
+    // Single quotes keep everything literally, including a newline, but cannot hold these.
+    let needs_escapes =
+        value.contains(['\'', '\\']) || value.contains(|c: char| c.is_control() && c != '\n');
+    if !needs_escapes {
         text.extend(["'", value, "'"]);
         return text;
     }

@@ -6,8 +6,8 @@ use axum::extract::State;
 use axum::routing::get;
 use coffer_core::time::Timestamp;
 use coffer_core::words::quoted;
-use coffer_proto::v1;
 use coffer_proto::v1::node_certs_client::NodeCertsClient;
+use coffer_proto::v1::{self, TimelineEntry};
 use serde::Deserialize;
 
 use crate::cluster::{Cluster, call};
@@ -15,6 +15,8 @@ use crate::error::ConsoleError;
 use crate::input::Query;
 use crate::page::{Page, Section};
 use crate::show::{Moment, NS_PER_SEC, Tone, count, duration, number, url};
+
+const SECS_PER_DAY: u64 = 86_400;
 
 const TABS: [(&str, &str); 8] = [
     ("", "All"),
@@ -79,30 +81,31 @@ struct CertificateRow {
 }
 
 impl CertificateRow {
-    fn new(entry: &v1::TimelineEntry, now: i64) -> Self {
+    fn new(entry: &TimelineEntry, now: i64) -> Self {
         let remaining_secs = entry.expiry_secs.saturating_sub((now / NS_PER_SEC).unsigned_abs());
         let lifetime_secs = entry.expiry_secs.saturating_sub(entry.start_secs).max(1);
         let expiry = i64::try_from(entry.expiry_secs).unwrap_or(0).saturating_mul(NS_PER_SEC);
 
-        let (tone, status) = match (entry.needs_attention, entry.is_automatic) {
+        let (tone, status) = match entry {
             _ if remaining_secs == 0 => (Tone::Bad, "Expired"),
-            (true, true) => (Tone::Warn, "Check renewal"),
-            (true, false) => (Tone::Warn, "Renew soon"),
-            (false, true) => (Tone::Good, "Renews itself"),
-            (false, false) => (Tone::Info, "Manual renewal"),
+            TimelineEntry { needs_attention: true, is_automatic: true, .. } => {
+                (Tone::Warn, "Check renewal")
+            }
+            TimelineEntry { needs_attention: true, .. } => (Tone::Warn, "Renew soon"),
+            TimelineEntry { is_automatic: true, .. } => (Tone::Good, "Renews itself"),
+            TimelineEntry { .. } => (Tone::Info, "Manual renewal"),
         };
 
+        // An entry without a name stands for several certificates of one kind.
         let noun = format!("{} certificate", entry.kind.replace("acme", "ACME"));
+        let name =
+            if entry.name.is_empty() { count(entry.count, &noun) } else { entry.name.clone() };
         let timestamp = Timestamp::from_nanos(expiry.unsigned_abs()).to_second();
         Self {
-            name: if entry.name.is_empty() {
-                count(entry.count, &noun)
-            } else {
-                entry.name.clone()
-            },
+            name,
             link: link(entry),
             source: source(entry),
-            period: match remaining_secs.div_ceil(86_400) {
+            period: match remaining_secs.div_ceil(SECS_PER_DAY) {
                 0 => "Expired",
                 1..=7 => "Within a week",
                 8..=30 => "Within 30 days",
@@ -133,20 +136,21 @@ async fn timeline(
 }
 
 /// Returns the kind and name of an entry's requester.
-fn requester(entry: &v1::TimelineEntry) -> (&str, &str) {
+fn requester(entry: &TimelineEntry) -> (&str, &str) {
     entry.requester.split_once(' ').unwrap_or((&entry.requester, ""))
 }
 
-fn link(entry: &v1::TimelineEntry) -> Option<String> {
+fn link(entry: &TimelineEntry) -> Option<String> {
     match requester(entry) {
         ("", _) => Some(url("certificates", &[("show", &entry.kind)])),
-        (kind @ ("service" | "volume"), name) => Some(url(kind, &[("name", name)])),
-        (page @ ("secret" | "config"), name) => Some(url(page, &[("name", name)])),
+        (kind @ ("service" | "volume" | "secret" | "config"), name) => {
+            Some(url(kind, &[("name", name)]))
+        }
         _ => None,
     }
 }
 
-fn source(entry: &v1::TimelineEntry) -> String {
+fn source(entry: &TimelineEntry) -> String {
     match requester(entry) {
         ("", _) => "The first to expire".to_owned(),
         (kind @ ("secret" | "config"), _) => format!("Stored in a {kind}"),
@@ -160,7 +164,7 @@ fn source(entry: &v1::TimelineEntry) -> String {
     }
 }
 
-fn suggested_fix(entry: &v1::TimelineEntry) -> String {
+fn suggested_fix(entry: &TimelineEntry) -> String {
     match requester(entry) {
         (kind @ ("secret" | "config"), name) => {
             format!("coffer {kind} rotate {} FILE", quoted(name))

@@ -177,7 +177,7 @@ async fn secrets(
         return Ok(table);
     }
     let response = call!(cluster, SecretsClient::list(selection.request())).await;
-    render((Section::Secrets, Kind::Secret), &permissions, selection, response, cluster.now())
+    render(Kind::Secret, &permissions, selection, response, cluster.now())
 }
 
 async fn configs(
@@ -186,11 +186,12 @@ async fn configs(
 ) -> Result<Page, ConsoleError> {
     let response = call!(cluster, ConfigsClient::list(selection.request())).await;
     let permissions = Permissions::load(&cluster).await?;
-    render((Section::Configs, Kind::Config), &permissions, selection, response, cluster.now())
+    render(Kind::Config, &permissions, selection, response, cluster.now())
 }
 
+/// Renders one page of a list of secrets or configs.
 fn render(
-    (section, kind): (Section, Kind),
+    kind: Kind,
     permissions: &Permissions,
     selection: Selection,
     response: Result<v1::ListSecretsResponse, ConsoleError>,
@@ -206,28 +207,28 @@ fn render(
 
     // The folder's name comes from the URL, so show it only if the folder exists.
     let is_empty = listing.values.is_empty() && listing.folders.is_empty();
-    let can_create = permissions.may_write_any(kind);
-    let kind = kind.as_str();
-    let path = format!("{kind}s");
     let prefix = if is_empty { String::new() } else { selection.prefix() };
-    let mut crumbs = crumbs(kind, &prefix);
+    let noun = kind.as_str();
+    let mut crumbs = crumbs(noun, &prefix);
 
     let list = ValueList {
-        kind,
+        kind: noun,
+        // The last crumb is this folder itself.
         title: crumbs.pop().map_or_default(|link| link.text),
         crumbs,
-        can_create,
-        folders: listing.folders.iter().map(|folder| folder_link(kind, folder)).collect(),
-        rows: listing.values.iter().map(|value| Row::new(kind, &prefix, value, now)).collect(),
+        can_create: permissions.may_write_any(kind),
+        folders: listing.folders.iter().map(|folder| folder_link(noun, folder)).collect(),
+        rows: listing.values.iter().map(|value| Row::new(noun, &prefix, value, now)).collect(),
         prefix,
-        pager: selection.pager(&path, &listing.next),
+        pager: selection.pager(&format!("{noun}s"), &listing.next),
         selection,
         error,
     };
 
+    let section = if kind == Kind::Config { Section::Configs } else { Section::Secrets };
     let page = Page::new(section, &list.title, &list);
     Ok(match list.error {
         Some(error) => page.with_status(error.status),
-        None => page.outdated_by(kind, listing.index),
+        None => page.outdated_by(noun, listing.index),
     })
 }

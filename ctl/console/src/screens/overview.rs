@@ -80,15 +80,16 @@ impl Overview {
         !self.summary.has_majority || !self.summary.silent_managers.is_empty()
     }
 
+    /// Returns a row for each manager, followed by the workers that the summary lists.
     fn nodes(&self) -> Vec<NodeRow<'_>> {
         let managers = self.summary.status.iter().flat_map(|status| &status.managers);
         let managers = managers.map(|manager| NodeRow {
             name: if manager.hostname.is_empty() { &manager.node_id } else { &manager.hostname },
             addr: &manager.addr,
-            role: match (manager.leader, manager.voter) {
-                (true, _) => "Manager, leader",
-                (false, true) => "Manager",
-                (false, false) => "Manager, not voting",
+            role: match manager {
+                v1::ManagerState { leader: true, .. } => "Manager, leader",
+                v1::ManagerState { voter: true, .. } => "Manager",
+                v1::ManagerState { .. } => "Manager, not voting",
             },
             state: if self.summary.silent_managers.contains(&manager.node_id) {
                 Tone::Bad.badge("Unreachable")
@@ -96,6 +97,7 @@ impl Overview {
                 Tone::Good.badge("Reachable")
             },
         });
+
         let workers = self.summary.workers.iter().map(|worker| NodeRow {
             name: if worker.hostname.is_empty() { &worker.id } else { &worker.hostname },
             addr: &worker.addr,
@@ -116,14 +118,15 @@ impl Overview {
         self.summary.worker_count.saturating_sub(listed_count)
     }
 
+    /// Returns the secrets and certificates that expire next, counting the root CA among them.
     fn expiries(&self) -> Vec<ExpiryRow<'_>> {
         let stored = self.summary.expiries.iter().map(|expiry| {
             let page_url = |kind| show::url(kind, &[("name", &expiry.name)]);
-            let (url, detail) = match (expiry.kind(), expiry.is_certificate) {
-                (ExpiryKind::Cert, _) => ("certificates".to_owned(), "Certificate issued by hand"),
-                (ExpiryKind::Config, _) => (page_url("config"), "Certificate in a config"),
-                (_, true) => (page_url("secret"), "Certificate in a secret"),
-                (_, false) => (page_url("secret"), "Secret"),
+            let (url, detail) = match expiry.kind() {
+                ExpiryKind::Cert => ("certificates".to_owned(), "Certificate issued by hand"),
+                ExpiryKind::Config => (page_url("config"), "Certificate in a config"),
+                _ if expiry.is_certificate => (page_url("secret"), "Certificate in a secret"),
+                _ => (page_url("secret"), "Secret"),
             };
             ExpiryRow { name: &expiry.name, url, detail, at: expiry.at }
         });

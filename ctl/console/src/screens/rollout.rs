@@ -37,12 +37,8 @@ pub(super) async fn load(
     is_config: bool,
     name: &str,
 ) -> Result<v1::Rollout, ConsoleError> {
-    Box::pin(
-        cluster.call(|channel| async move {
-            first_message(open(channel, is_config, name).await?).await
-        }),
-    )
-    .await
+    let fetch = |channel| async move { first_message(open(channel, is_config, name).await?).await };
+    Box::pin(cluster.call(fetch)).await
 }
 
 async fn open(
@@ -125,40 +121,32 @@ impl Panel {
         let tally = rollout.tally.unwrap_or_default();
         let target = rollout.target;
         let value = rollout.value.as_ref();
+        // The target differs from the current version only while a canary tests it.
         let is_canary = value.is_some_and(|value| value.current != target);
 
         let rows: Vec<_> = rollout.groups.iter().map(|group| Row::new(group, target)).collect();
         let legend: BTreeSet<_> =
             rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
 
-        let verdict = value.and_then(|value| value.verdict.as_ref());
-        let (tone, status) = match verdict.map_or_default(v1::Verdict::state) {
-            _ if is_canary => (Tone::Info, "Canary running"),
-            ChangeState::Failed | ChangeState::Blocked => (Tone::Bad, "Needs attention"),
-            ChangeState::Waiting => (Tone::Warn, "In progress"),
-            _ if tally.missing > 0 => (Tone::Warn, "Tasks missing"),
-            ChangeState::Unconfirmed => (Tone::Warn, "Unconfirmed"),
-            ChangeState::Stale => (Tone::Warn, "Old version in use"),
-            ChangeState::Done if tally.total == 0 => (Tone::Plain, "No holders"),
-            ChangeState::Done => (Tone::Good, "Complete"),
-        };
-
-        let notices = value.into_iter().flat_map(|value| {
-            [
-                canary_notice(value, now).or_else(|| pending_notice(value, target)),
-                schedule_notice(value),
-                blind_spot_notice(value),
-            ]
-        });
+        let mut notices = Vec::new();
+        if let Some(value) = value {
+            notices.extend(canary_notice(value, now).or_else(|| pending_notice(value, target)));
+            notices.extend(schedule_notice(value));
+            notices.extend(blind_spot_notice(value));
+        }
 
         Self {
             headline: headline(rollout),
             remainder: remainder(tally, value, is_canary),
-            status: tone.badge(status),
+            status: if is_canary {
+                Tone::Info.badge("Canary running")
+            } else {
+                status(value, tally)
+            },
             tone: if is_canary { Tone::Info } else { Tone::Good },
             percent: tally.reached.saturating_mul(100).checked_div(tally.total).unwrap_or(0),
             is_dense: tally.total > LARGE_BLOCKS_MAX,
-            notices: notices.flatten().collect(),
+            notices,
             unlisted: tally.total.saturating_sub(rows.iter().map(|row| row.tally.total).sum()),
             rows,
             legend,
@@ -174,27 +162,30 @@ impl Row {
             name => (name, if group.is_volume { "volumes" } else { "services" }),
         };
         let has_page = !group.name.is_empty() && !group.is_removed;
+        let page = if group.is_volume { "volume" } else { "service" };
         let tally = group.tally.unwrap_or_default();
 
         // A volume's copy that is behind gets a reason, but no block, because it is not a holder.
         let holders = group.holders.iter().filter(|holder| holder.kind() != HolderKind::Volume);
-        let listed_count = saturate::<u64>(holders.clone().count());
-        let to_block = |holder: &RolloutHolder| Block {
-            look: BlockStyle::of(holder, target),
-            version: holder.held,
-            description: description(holder),
-        };
+        let blocks: Vec<_> = holders.map(|holder| Block::new(holder, target)).collect();
+        let listed_count = saturate::<u64>(blocks.len());
+
         Self {
             name: name.to_owned(),
-            link: has_page.then(|| {
-                url(if group.is_volume { "volume" } else { "service" }, &[("name", name)])
-            }),
+            link: has_page.then(|| url(page, &[("name", name)])),
             icon,
             tally,
-            blocks: holders.map(to_block).collect(),
+            blocks,
             unlisted: tally.total.saturating_sub(tally.missing).saturating_sub(listed_count),
             reasons: reasons(&group.holders),
         }
+    }
+}
+
+impl Block {
+    fn new(holder: &RolloutHolder, target: u32) -> Self {
+        let look = BlockStyle::of(holder, target);
+        Self { look, version: holder.held, description: description(holder) }
     }
 }
 
@@ -239,6 +230,20 @@ impl BlockStyle {
             Self::Behind => "Behind",
             Self::Blocked => "Behind, and needs attention",
         }
+    }
+}
+
+/// Sums up a rollout in a word or two. The most urgent state takes precedence.
+fn status(value: Option<&v1::Secret>, tally: RolloutTally) -> Badge {
+    let verdict = value.and_then(|value| value.verdict.as_ref());
+    match verdict.map_or_default(v1::Verdict::state) {
+        ChangeState::Failed | ChangeState::Blocked => Tone::Bad.badge("Needs attention"),
+        ChangeState::Waiting => Tone::Warn.badge("In progress"),
+        _ if tally.missing > 0 => Tone::Warn.badge("Tasks missing"),
+        ChangeState::Unconfirmed => Tone::Warn.badge("Unconfirmed"),
+        ChangeState::Stale => Tone::Warn.badge("Old version in use"),
+        ChangeState::Done if tally.total == 0 => Tone::Plain.badge("No holders"),
+        ChangeState::Done => Tone::Good.badge("Complete"),
     }
 }
 
@@ -304,12 +309,8 @@ fn schedule_notice(value: &v1::Secret) -> Option<Notice> {
         _ => (tone, "needs attention"),
     };
     let title = format!("The scheduled rotation {activity}");
-    Some(Notice {
-        tone,
-        title,
-        at: None,
-        lines: vec![if problem.is_empty() { waits_for } else { problem }.clone()],
-    })
+    let detail = if problem.is_empty() { waits_for } else { problem };
+    Some(Notice { tone, title, at: None, lines: vec![detail.clone()] })
 }
 
 fn blind_spot_notice(value: &v1::Secret) -> Option<Notice> {

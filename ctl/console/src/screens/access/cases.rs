@@ -123,6 +123,7 @@ pub(super) async fn decide(
 }
 
 impl DecisionForm {
+    /// Applies a decision to the selected items. Those for which it is refused stay selected.
     async fn send(
         &mut self,
         cluster: &Cluster,
@@ -157,6 +158,7 @@ impl DecisionForm {
 }
 
 impl CasePage {
+    /// Loads a report, and keeps the page of items after the first `skip`. Open items come first.
     async fn load(
         cluster: &Cluster,
         subject: String,
@@ -169,6 +171,7 @@ impl CasePage {
         };
 
         let request = v1::ExposureRequest { subject, since: None, with_reads: true };
+        // The first message holds the report, and each later one holds more of its items.
         let fetch = cluster.call(|channel| async {
             let mut stream = PolicyClient::new(channel).exposure(request).await?.into_inner();
             let mut report = stream.message().await?.unwrap_or_default();
@@ -201,17 +204,22 @@ impl CasePage {
 
     /// Returns the decisions that the user can make about an item.
     fn decisions_for(&self, item: &v1::ExposureItem) -> &'static [&'static str] {
+        let permissions = &self.permissions;
         let may_decide = match item.kind() {
             ItemKind::Secret | ItemKind::Duplicate => {
-                self.permissions.on(Kind::Secret, &item.name).write
+                permissions.on(Kind::Secret, &item.name).write
             }
-            // The cluster knows which permission each of the others needs.
-            _ => [Kind::Service, Kind::Access]
-                .iter()
-                .any(|kind| self.permissions.may_write_any(*kind)),
+            // This is only an estimate. The cluster checks the permission that each item needs.
+            _ => {
+                permissions.may_write_any(Kind::Service) || permissions.may_write_any(Kind::Access)
+            }
         };
+        // A report that is not a case has no checklist to change.
+        if self.number.is_none() || !may_decide {
+            return &[];
+        }
+
         match (item.kind(), item.state()) {
-            _ if self.number.is_none() || !may_decide => &[],
             (_, ItemState::Confirmed | ItemState::Accepted) => &["reopen"],
             _ if item.closed.is_some() => &[],
             (ItemKind::Access | ItemKind::Gap, _) => &[],

@@ -53,17 +53,14 @@ pub(super) async fn show(
         Err(error) => return Err(error),
     };
 
+    // The caller's bindings already include those of its groups.
     let bindings = if is_own {
         caller.bindings
     } else {
-        let groups = identity.groups.iter().take(GROUPS_MAX).map(|group| find(&cluster, group));
-        let inherited = try_join_all(groups).await?.into_iter().flatten();
-        identity
-            .bindings
-            .iter()
-            .cloned()
-            .chain(inherited.flat_map(|group| group.bindings))
-            .collect()
+        let lookups = identity.groups.iter().take(GROUPS_MAX).map(|group| find(&cluster, group));
+        let groups = try_join_all(lookups).await?.into_iter().flatten();
+        let inherited = groups.flat_map(|group| group.bindings);
+        identity.bindings.iter().cloned().chain(inherited).collect()
     };
 
     Ok(Page::new(Section::Access, &name, &PersonPage { now: cluster.now(), identity, bindings }))

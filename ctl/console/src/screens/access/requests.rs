@@ -54,6 +54,17 @@ impl RequestRow {
             message,
         }
     }
+
+    /// Returns the command that has the same effect as approving the request.
+    fn grant_command(&self) -> String {
+        let v1::Binding { identity, role, names, .. } = &self.binding;
+        let duration = &self.duration;
+        format!(
+            "coffer access grant {} {role} {} --for {duration}",
+            quoted(identity),
+            quoted(names)
+        )
+    }
 }
 
 /// One page of requests. It renders as a card that lists the open requests.
@@ -102,6 +113,7 @@ pub(super) async fn list(
     Ok(Page::new(Section::Access, "Requests", &RequestsPage { list }))
 }
 
+/// Shows one request, with the buttons that the caller may use on it.
 pub(super) async fn review(
     State(cluster): State<Cluster>,
     Query(Selection { id }): Query<Selection>,
@@ -117,19 +129,10 @@ pub(super) async fn review(
     };
     let may_decide = call!(cluster, AccessClient::can_i(permission)).await?.allowed;
 
-    let is_requester = caller.identity == request.binding.identity;
-    let grant = (caller.is_root || caller.identity.is_empty()).then(|| {
-        let v1::Binding { identity, role, names, .. } = &request.binding;
-        let identity = quoted(identity);
-        let names = quoted(names);
-        format!("coffer access grant {identity} {role} {names} --for {}", request.duration)
-    });
-
-    Ok(Page::new(
-        Section::Access,
-        "Request",
-        &ReviewPage { request, is_own: is_requester, may_decide, grant },
-    ))
+    let is_own = caller.identity == request.binding.identity;
+    let lacks_identity = caller.is_root || caller.identity.is_empty();
+    let grant = lacks_identity.then(|| request.grant_command());
+    Ok(Page::new(Section::Access, "Request", &ReviewPage { request, is_own, may_decide, grant }))
 }
 
 pub(super) async fn approve(

@@ -35,6 +35,7 @@ pub(super) struct Filters {
 }
 
 impl Filters {
+    /// Builds the query for this page. Times such as `30m` count back from `now`.
     pub(super) fn parse_query(&self, now: i64) -> Result<v1::AuditQuery, ConsoleError> {
         let since = parse_time(&self.since, now)?;
         let until = parse_time(&self.until, now)?;
@@ -54,10 +55,11 @@ impl Filters {
         Ok(v1::AuditQuery {
             logs: split(logs),
             since,
+            // A later page ends where the previous one stopped.
             until: self.before.or(until),
             who: split(&self.who),
-            // A path may contain commas.
-            objects: Vec::from_iter((!self.object.is_empty()).then(|| self.object.clone())),
+            // This is not split, because a path may contain commas.
+            objects: if self.object.is_empty() { Vec::new() } else { vec![self.object.clone()] },
             calls: split(&self.call),
             refused,
             node: self.node.trim().to_owned(),

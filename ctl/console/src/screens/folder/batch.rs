@@ -23,8 +23,9 @@ pub(in crate::screens) struct Batch {
     request: v1::RotateSecretsRequest,
     /// The version that each name has now, if it exists.
     before: BTreeMap<String, Option<u32>>,
-    /// Those that hold a version that is replaced or removed, and whether each is a volume.
-    holders: BTreeSet<(bool, String)>,
+    /// The volumes and services that hold a version that is replaced or removed.
+    volumes: BTreeSet<String>,
+    services: BTreeSet<String>,
     /// What the change does to schedules and expiry dates.
     pub(super) warnings: Vec<String>,
 }
@@ -43,7 +44,8 @@ impl Batch {
             folder: folder.to_owned(),
             request: v1::RotateSecretsRequest::default(),
             before: BTreeMap::new(),
-            holders: BTreeSet::new(),
+            volumes: BTreeSet::new(),
+            services: BTreeSet::new(),
             warnings: Vec::new(),
         }
     }
@@ -121,34 +123,48 @@ impl Batch {
         batch.seen_index = batch.seen_index.max(secret.map_or(1, |secret| secret.version_index));
     }
 
-    /// Lets no template block an undo. The managers know that for a batch that restores versions,
-    /// in which `force` would allow exposed ones.
-    pub(super) fn mark_as_undo(&mut self) {
+    /// Applies the change as an undo, which no volume's template may block.
+    pub(super) async fn apply_as_undo(mut self, cluster: &Cluster) -> Result<(), ConsoleError> {
+        // A batch that restores versions is exempt anyway, and `force` would allow exposed ones.
         self.request.force = self.request.batch.get_or_insert_default().restored.is_empty();
+        self.send(cluster, false).await.map(drop)
     }
 
     /// Records a step, and returns the full name and the message to add it to.
     fn step(&mut self, name: &str, secret: Option<&v1::Secret>) -> (String, &mut v1::SecretBatch) {
         self.before.insert(name.to_owned(), secret.map(|secret| secret.current));
         if let Some(secret) = secret {
-            let holders = secret.holders.iter().filter(|holder| holder.version == secret.current);
-            self.holders.extend(holders.map(|holder| (holder.is_volume, holder.service.clone())));
+            self.add_holders(secret);
         }
         (format!("{}{name}", self.folder), self.request.batch.get_or_insert_default())
     }
 
-    /// Applies or only checks the change. Returns its log index, and its effect on subscribers.
-    pub(in crate::screens) async fn send(
+    /// Records the volumes and services that have a secret's current version.
+    fn add_holders(&mut self, secret: &v1::Secret) {
+        for holder in secret.holders.iter().filter(|holder| holder.version == secret.current) {
+            let names = if holder.is_volume { &mut self.volumes } else { &mut self.services };
+            names.insert(holder.service.clone());
+        }
+    }
+
+    /// Has the cluster check the change without making it. Returns its effect on subscribers.
+    pub(in crate::screens) async fn check(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<v1::FolderNotices, ConsoleError> {
+        Ok(self.send(cluster, true).await?.notices.unwrap_or_default())
+    }
+
+    async fn send(
         &self,
         cluster: &Cluster,
         is_dry_run: bool,
-    ) -> Result<(u64, v1::FolderNotices), ConsoleError> {
+    ) -> Result<v1::RotateSecretsResponse, ConsoleError> {
         let mut request = self.request.clone();
         request.batch.get_or_insert_default().dry_run = is_dry_run;
         request.request_id = cluster.environment.random().split_at(16).0.to_vec();
         let response = call!(cluster, SecretsClient::rotate(request)).await;
-        let response = response.map_err(|error| error.explain_conflict("secret"))?;
-        Ok((response.index, response.notices.unwrap_or_default()))
+        response.map_err(|error| error.explain_conflict("secret"))
     }
 
     /// Applies the change, and leads to the page that follows and undoes it.
@@ -156,7 +172,8 @@ impl Batch {
         self,
         cluster: &Cluster,
     ) -> Result<Redirect, ConsoleError> {
-        let (index, notices) = self.send(cluster, false).await?;
+        let v1::RotateSecretsResponse { index, notices, .. } = self.send(cluster, false).await?;
+        let notices = notices.unwrap_or_default();
         let after = look_up(cluster, &self.folder, self.before.keys()).await.map_err(|error| {
             let text = format!("The change was saved, but cannot be shown. {}", error.message);
             Status::unavailable(text)
@@ -178,20 +195,16 @@ impl Batch {
         })))
     }
 
+    /// Finds the volumes and services that the change affects, and inspects the volumes.
     pub(super) async fn reach(&self, cluster: &Cluster, notices: &v1::FolderNotices) -> Reach {
+        let mut references: Vec<_> = self.volumes.iter().cloned().collect();
         let mut names = BTreeSet::new();
-        let mut references = Vec::new();
-        for (is_volume, name) in &self.holders {
-            if *is_volume {
-                names.insert(format!("volume {name}"));
-                references.push(name.clone());
-            } else {
-                names.insert(format!("service {name}"));
-            }
-        }
+        names.extend(self.volumes.iter().map(|name| format!("volume {name}")));
+        names.extend(self.services.iter().map(|name| format!("service {name}")));
 
-        // A subscriber that holds no changed value gets it from another folder, but gets new names.
-        if self.before.values().any(Option::is_none) {
+        // A new secret has no holders yet, but reaches everyone who follows its folder.
+        let adds_secret = self.before.values().any(Option::is_none);
+        if adds_secret {
             references.extend_from_slice(&notices.volumes);
             names.extend(notices.subscribers.iter().cloned());
         }
@@ -199,6 +212,7 @@ impl Batch {
         let mut volumes = inspect_volumes(cluster, &references).await;
         volumes.sort_by(|left, right| name_of(left).cmp(name_of(right)));
         volumes.dedup_by(|left, right| left.id == right.id);
+        // Only the volumes that could not be inspected remain as mere names.
         for volume in &volumes {
             names.remove(&format!("volume {}", name_of(volume)));
         }

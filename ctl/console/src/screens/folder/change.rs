@@ -196,6 +196,7 @@ pub(super) async fn show(
     page(&cluster, number, None).await
 }
 
+/// Renders a change's page. `error` is the reason why an undo has just failed.
 async fn page(
     cluster: &Cluster,
     number: u64,
@@ -208,31 +209,34 @@ async fn page(
 
     let status = error.as_ref().map_or_default(|error| error.status);
     let conflict = change.conflict(&secrets);
-    let numbers = cluster.changes.numbers_in(&change.folders().next().unwrap_or_default());
+    let newest_first = cluster.changes.numbers_in(&change.folders().next().unwrap_or_default());
     let body = ChangePage {
         number,
         change: &change,
         saved: Moment::new(cluster.now(), change.saved_at),
         is_undone: change.steps.iter().all(|step| step.now(&secrets) == step.before),
+        // The conflict already explains why the undo failed.
         error: error.filter(|_| conflict.is_none()),
         conflict,
         progress: Progress { change: &change, volumes: volumes.iter().collect() },
-        earlier: numbers.iter().copied().find(|other| *other < number).map(address),
-        later: numbers.iter().copied().rfind(|other| *other > number).map(address),
+        earlier: newest_first.iter().copied().find(|other| *other < number).map(address),
+        later: newest_first.iter().copied().rfind(|other| *other > number).map(address),
     };
 
     let page = Page::new(Section::Secrets, body.title(), &body).with_status(status);
-    // The programs of a replaced change report on the later one.
+    // Once a later change has replaced this one, the progress would be that of the later change.
     let is_current = body.conflict.is_none();
     Ok(if is_current { page.with_feed(format!("live-{}", address(number))) } else { page })
 }
 
+/// Streams the progress panel, which is rendered again whenever one of the volumes changes.
 pub(super) async fn feed(
     State(cluster): State<Cluster>,
     Query(Selection { number, .. }): Query<Selection>,
 ) -> Result<Response, ConsoleError> {
     let change = cluster.changes.get(number)?;
     if change.volumes.is_empty() {
+        // Keep the stream open, because the page would be marked as stale if it ended.
         let fragment = Progress { change: &change, volumes: Vec::new() }.to_string();
         return Ok(live::respond(&cluster, stream::iter([Ok(fragment)]).chain(stream::pending())));
     }
@@ -246,6 +250,7 @@ pub(super) async fn feed(
     let ended = || stream::iter([Err(Status::unavailable("The manager stopped sending updates."))]);
     let streams = try_join_all(calls).await?.into_iter().map(|volumes| volumes.chain(ended()));
 
+    // Render only once for all the updates that are ready.
     let mut latest = BTreeMap::new();
     let fragments = stream::select_all(streams).ready_chunks(BACKLOG_MAX).map(move |updates| {
         for volume in updates {
@@ -269,6 +274,7 @@ pub(super) async fn undo(
     }
 }
 
+/// Undoes a change, or with `redo` applies it again. Fails if that would overwrite a later change.
 async fn restore(cluster: &Cluster, change: &Change, redo: bool) -> Result<(), ConsoleError> {
     let secrets = change.look_up(cluster).await?;
     if let Some(conflict) = change.conflict(&secrets) {
@@ -278,23 +284,21 @@ async fn restore(cluster: &Cluster, change: &Change, redo: bool) -> Result<(), C
     let mut batch = Batch::new(&change.folder);
     if let Some([old, new]) = change.rename() {
         let [source, target] = if redo { [old, new] } else { [new, old] };
-        secrets.get(source).inspect(|secret| batch.rename(source, secret, target));
-    }
-
-    for step in change.steps.iter().filter(|_| !change.is_rename) {
-        let secret = secrets.get(&step.name);
-        let desired = if redo { step.after } else { step.before };
-        match (desired, secret) {
-            _ if desired == step.now(&secrets) => {}
-            (Some(number), _) => batch.restore(&step.name, secret, number),
-            (None, Some(secret)) => batch.remove(&step.name, secret),
-            (None, None) => {}
+        if let Some(secret) = secrets.get(source) {
+            batch.rename(source, secret, target);
+        }
+    } else if !change.is_rename {
+        for step in &change.steps {
+            let desired = if redo { step.after } else { step.before };
+            match (desired, secrets.get(&step.name)) {
+                (Some(number), Some(secret)) if number == secret.current => {}
+                (Some(number), secret) => batch.restore(&step.name, secret, number),
+                (None, Some(secret)) => batch.remove(&step.name, secret),
+                (None, None) => {}
+            }
         }
     }
 
-    if !batch.is_empty() {
-        batch.mark_as_undo();
-        batch.send(cluster, false).await?;
-    }
-    Ok(())
+    // The batch is empty if the request is a repeat.
+    if batch.is_empty() { Ok(()) } else { batch.apply_as_undo(cluster).await }
 }

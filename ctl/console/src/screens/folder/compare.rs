@@ -99,6 +99,7 @@ async fn page(cluster: &Cluster, pairs: &Pairs, depth: Depth) -> Page {
 }
 
 impl Comparison {
+    /// Compares the folders that the user typed. With fewer than two, there are no rows.
     async fn load(
         cluster: &Cluster,
         inputs: &[String],
@@ -126,6 +127,7 @@ impl Comparison {
         }));
         let (sides, permissions) = try_join(listings, Permissions::load(cluster)).await?;
 
+        // Every read is audited, so read only the values that are shown or can be compared.
         let mut compared = Vec::new();
         for (name, secret) in sides.iter().flatten() {
             let is_needed = depth == Depth::Values || is_shared(&sides, name);
@@ -140,6 +142,7 @@ impl Comparison {
         let table = Table { folders: &folders, sides: &sides, values, permissions, depth };
         let names = sides.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>();
         let mut rows = names.into_iter().map(|name| table.row(name)).collect::<Vec<_>>();
+        // Missing secrets come first, followed by those that differ.
         rows.sort_by_key(|row| (!row.is_incomplete, !row.is_different));
 
         let empty = folders.iter().zip(&sides).filter(|(_, side)| side.is_empty());
@@ -166,6 +169,7 @@ struct Table<'a> {
 }
 
 impl Table<'_> {
+    /// Builds the row for one name, with a cell for each folder.
     fn row(&self, name: &str) -> Row {
         let sources = self.sources(name);
         let is_different = self.depth != Depth::Names && sources.len() > 1;
@@ -178,9 +182,10 @@ impl Table<'_> {
             let is_missing = secret.is_none() && self.permissions.may_see(Kind::Secret, &path);
             row.is_incomplete |= is_missing;
 
-            let value = self.value(folder, name);
+            // Folders that have the same value get the same letter.
             let group = self.group(&sources, folder, name);
-            let status = match (secret, group.and_then(|group| ('A'..).nth(group))) {
+            let letter = group.and_then(|index| ('A'..).nth(index));
+            let status = match (secret, letter) {
                 (None, _) if is_missing => Tone::Bad.badge("Missing"),
                 (None, _) => Tone::Plain.badge("Hidden from you"),
                 (Some(secret), _) if secret.is_unreadable => Tone::Warn.badge("No value"),
@@ -189,16 +194,16 @@ impl Table<'_> {
                 _ => Tone::Plain.badge("Set"),
             };
 
-            let can_replace = (secret.is_none() || is_different)
-                && self.permissions.on(Kind::Secret, &path).write;
-            let others = sources
-                .iter()
-                .enumerate()
-                .filter(|(index, _)| can_replace && Some(*index) != group);
-            let copies =
-                others.filter_map(|(_, source)| self.copy_link(source, name, &path)).collect();
+            // Offer to copy each of the values that this folder does not have.
+            let mut copies = Vec::new();
+            let lacks_a_value = secret.is_none() || is_different;
+            if lacks_a_value && self.permissions.on(Kind::Secret, &path).write {
+                let others = sources.iter().enumerate().filter(|(index, _)| Some(*index) != group);
+                copies.extend(others.filter_map(|(_, source)| self.copy_link(source, name, &path)));
+            }
 
-            let value = value.filter(|_| self.depth == Depth::Values).map(preview);
+            let is_shown = self.depth == Depth::Values;
+            let value = if is_shown { self.value(folder, name).map(preview) } else { None };
             row.cells.push(Cell { status, value, copies });
         }
         row

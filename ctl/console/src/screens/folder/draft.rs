@@ -33,44 +33,53 @@ pub(super) struct Edit {
 }
 
 impl Draft {
+    /// Parses the form. Mistakes in single rows or lines are collected in `problems`.
     pub(super) fn parse(form: &Pairs) -> Result<Self, ConsoleError> {
-        let field = |key| values_of(form, key).next().unwrap_or_default();
-        let rows = form.iter().filter_map(|(key, value)| Some((key.split_once(':')?, value)));
-        let seen = rows.clone().filter(|((action, _), _)| *action == "seen");
-        let seen = seen.map(|((_, name), index)| (name.to_owned(), index.parse().unwrap_or(0)));
-
         let mut draft = Self {
-            folder: parse_folder(field("folder"))?,
-            seen: seen.collect(),
+            folder: parse_folder(values_of(form, "folder").next().unwrap_or_default())?,
+            seen: BTreeMap::new(),
             edits: BTreeMap::new(),
             problems: Vec::new(),
             warnings: Vec::new(),
         };
+        for (key, index) in form {
+            // No secret has the index 0, so an invalid one shows up as a conflict.
+            if let Some(name) = key.strip_prefix("seen:") {
+                draft.seen.insert(name.to_owned(), index.parse().unwrap_or(0));
+            }
+        }
 
+        draft.add_rows(form);
+        draft.add_file(values_of(form, "paste").next().unwrap_or_default())?;
+        if draft.edits.len() > SECRETS_MAX {
+            let text = format!("One change can have at most {SECRETS_MAX} secrets. Split it up.");
+            return Err(ConsoleError::invalid(text));
+        }
+        Ok(draft)
+    }
+
+    fn add_rows(&mut self, form: &Pairs) {
         let mut new_rows = 0;
-        for ((action, name), value) in rows {
-            new_rows += usize::from(action == "add");
+        for (key, value) in form {
+            let Some((action, name)) = key.split_once(':') else { continue };
             let name = name.trim();
+            if action == "add" {
+                new_rows += 1;
+            }
+
             let value = match action {
-                "add" if draft.seen.contains_key(name) => {
-                    draft.problems.push(format!("{name} already exists. Edit its row instead."));
+                "add" if self.seen.contains_key(name) => {
+                    self.problems.push(format!("{name} already exists. Edit its row instead."));
                     continue;
                 }
                 "set" | "add" => Some(normalize_secret(value)),
                 "remove" => None,
                 _ => continue,
             };
-            if let Err(reason) = draft.insert(name, Edit { value, line: None }) {
-                draft.problems.push(format!("In new row {new_rows}, {reason}."));
+            if let Err(reason) = self.insert(name, Edit { value, line: None }) {
+                self.problems.push(format!("In new row {new_rows}, {reason}."));
             }
         }
-
-        draft.add_file(field("paste"))?;
-        if draft.edits.len() > SECRETS_MAX {
-            let text = format!("One change can have at most {SECRETS_MAX} secrets. Split it up.");
-            return Err(ConsoleError::invalid(text));
-        }
-        Ok(draft)
     }
 
     fn add_file(&mut self, text: &str) -> Result<(), ConsoleError> {

@@ -41,8 +41,9 @@ struct Row {
     line: Option<usize>,
     action: Badge,
     is_unchanged: bool,
-    /// The old and the new value. They are empty unless the user asked to see them.
-    values: [String; 2],
+    /// The values are empty unless the user asked to see them.
+    old_value: String,
+    new_value: String,
 }
 
 pub(super) async fn review(
@@ -70,6 +71,7 @@ pub(super) async fn save(
 }
 
 impl Review {
+    /// Compares the submitted draft with the folder's current secrets.
     async fn new(cluster: &Cluster, form: &Pairs) -> Result<Self, ConsoleError> {
         let mut draft = Draft::parse(form)?;
         let edits = std::mem::take(&mut draft.edits);
@@ -77,6 +79,7 @@ impl Review {
         let shows_values = values_of(form, "show").next().is_some();
 
         let secrets = look_up(cluster, &folder, edits.keys()).await?;
+        // Read a current value only to compare it with a new one, or to show it.
         let compared = edits
             .iter()
             .filter(|(_, edit)| edit.value.is_some() || shows_values)
@@ -97,6 +100,7 @@ impl Review {
             shows_values,
         };
 
+        // The fingerprint goes to the browser, so it covers each name, version and action, but no value.
         let mut steps = digest::Context::new(&digest::SHA256);
         for (name, edit) in edits {
             let secret = secrets.get(&name);
@@ -112,6 +116,7 @@ impl Review {
         Ok(review)
     }
 
+    /// Adds an edit to the batch and to the rows, or to the problems if someone else got there first.
     fn add(
         &mut self,
         name: String,
@@ -120,21 +125,22 @@ impl Review {
         current: Option<&v1::PlainValue>,
     ) {
         let old = current.map(|plain| plain.value.as_slice());
-        let warning = value.as_ref().and_then(|value| typing_warning(&name, value));
-        let new = value.map(String::into_bytes);
-        let is_unchanged = if new.is_some() { new.as_deref() == old } else { secret.is_none() };
+        let new = value.as_deref().map(str::as_bytes);
+        let is_unchanged = if new.is_some() { new == old } else { secret.is_none() };
 
         if !is_unchanged && let Some(conflict) = self.conflict(&name, secret) {
             self.draft.problems.push(conflict);
             self.status = StatusCode::CONFLICT;
             return;
         }
+        if !is_unchanged && let Some(text) = &value {
+            self.draft.warnings.extend(typing_warning(&name, text));
+        }
 
-        self.draft.warnings.extend(warning.filter(|_| !is_unchanged));
-        let values = [old, new.as_deref()]
-            .map(|value| value.filter(|_| self.shows_values).map_or_default(preview));
+        let old_value = if self.shows_values { old.map_or_default(preview) } else { String::new() };
+        let new_value = if self.shows_values { new.map_or_default(preview) } else { String::new() };
 
-        let action = match (new, secret) {
+        let action = match (value.map(String::into_bytes), secret) {
             (Some(value), Some(secret)) if !is_unchanged => {
                 self.batch.set(&name, secret, value, current.is_some_and(|plain| plain.is_object));
                 Tone::Info.badge("Change")
@@ -150,7 +156,7 @@ impl Review {
             (Some(_), Some(_)) | (None, None) => Tone::Plain.badge("Unchanged"),
         };
 
-        self.rows.push(Row { name, line, action, is_unchanged, values });
+        self.rows.push(Row { name, line, action, is_unchanged, old_value, new_value });
     }
 
     /// Describes what someone else has done to a secret since the table showed it.
@@ -176,8 +182,8 @@ impl Review {
     /// Has the cluster check the change without making it, and renders the result.
     async fn check(mut self, cluster: &Cluster) -> Page {
         if self.can_save() {
-            match self.batch.send(cluster, true).await {
-                Ok((_, notices)) => {
+            match self.batch.check(cluster).await {
+                Ok(notices) => {
                     self.reach = self.batch.reach(cluster, &notices).await;
                     self.draft.warnings.extend(notices.warnings);
                 }

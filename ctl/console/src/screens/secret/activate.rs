@@ -1,6 +1,8 @@
 //! Activates or undeletes one version. Rolling back and aborting a canary also activate a version
 //! by its number, so repeating them does no harm.
 
+use std::cmp::Ordering;
+
 use askama::Template;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -36,6 +38,18 @@ enum Intent {
     Activate,
     RollBack,
     AbortCanary,
+}
+
+impl Intent {
+    fn title(self, number: u32) -> String {
+        match self {
+            Self::View => format!("Version {number}"),
+            Self::Undelete => format!("Undelete version {number}"),
+            Self::Activate => format!("Activate version {number}"),
+            Self::RollBack => format!("Roll back to version {number}"),
+            Self::AbortCanary => format!("Abort the canary and keep version {number}"),
+        }
+    }
 }
 
 #[derive(Template)]
@@ -77,14 +91,17 @@ pub(super) async fn submit(
     finish(&cluster, &form, Intent::Activate, result.err()).await
 }
 
+/// Makes the form's version current, unless another one has become current in the meantime.
 async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleError> {
     if let Some(expected) = form.current {
         let v1::Secret { current, rollback_target, .. } = form.target.inspect(cluster).await?;
-        if ![expected, form.version].contains(&current) {
+        // The version itself is already current if the form was submitted twice.
+        if current != expected && current != form.version {
             let text = format!("Version {current} became current after you opened this form.");
             return Err(Status::aborted(text).into());
         }
 
+        // Going back to the previous version is a rollback, as with `coffer secret rollback`.
         if form.version == rollback_target && rollback_target < current {
             let request = v1::RollbackSecretsRequest {
                 force: false,
@@ -134,6 +151,7 @@ async fn finish(
     }
 }
 
+/// Renders a version's page. What it offers to do depends on `requested` and the version's state.
 async fn page(
     cluster: &Cluster,
     form: &VersionForm,
@@ -144,19 +162,16 @@ async fn page(
     let number = form.version;
     let target = Target::of(form.target.kind, &value);
     let canary = running_canary(&value);
-    let not_found = || Status::not_found(format!("{} has no version {number}.", target.name));
-    let version = find_version(&value, number).ok_or_else(not_found)?;
+    let version = find_version(&value, number)
+        .ok_or_else(|| Status::not_found(format!("{} has no version {number}.", target.name)))?;
 
-    let (intent, title) = if has_label(version, DELETED) {
-        (Intent::Undelete, format!("Undelete version {number}"))
-    } else if requested == Intent::View || number == value.current && canary.is_none() {
-        (Intent::View, format!("Version {number}"))
-    } else if number == value.current {
-        (Intent::AbortCanary, format!("Abort the canary and keep version {number}"))
-    } else if number < value.current {
-        (Intent::RollBack, format!("Roll back to version {number}"))
-    } else {
-        (Intent::Activate, format!("Activate version {number}"))
+    let intent = match number.cmp(&value.current) {
+        _ if has_label(version, DELETED) => Intent::Undelete,
+        _ if requested == Intent::View => Intent::View,
+        Ordering::Equal if canary.is_some() => Intent::AbortCanary,
+        Ordering::Equal => Intent::View,
+        Ordering::Less => Intent::RollBack,
+        Ordering::Greater => Intent::Activate,
     };
 
     let failed_canary = value
@@ -166,7 +181,7 @@ async fn page(
     let body = VersionPage {
         allowed: target.allowed(cluster).await?,
         target,
-        title,
+        title: intent.title(number),
         intent,
         number,
         current: value.current,

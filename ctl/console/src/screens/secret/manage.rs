@@ -4,6 +4,7 @@ use askama::Template;
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use coffer_core::secret::expiry::ExpiryTime;
+use coffer_core::state::Transfer;
 use coffer_core::time::{Timestamp, format_duration};
 use coffer_core::words::truncated_list;
 use coffer_proto::v1;
@@ -92,9 +93,10 @@ impl Fields {
     async fn plan(
         &self,
         cluster: &Cluster,
-        is_move: bool,
+        transfer: Transfer,
     ) -> Result<v1::TransferPlan, ConsoleError> {
         let target = self.target.trim().to_owned();
+        let is_move = matches!(transfer, Transfer::Move);
         let request = v1::PlanTransferRequest { source: self.name.clone(), target, is_move };
         call!(cluster, SecretsClient::plan_transfer(request)).await
     }
@@ -165,11 +167,12 @@ pub(super) async fn rename(State(cluster): State<Cluster>, Form(form): Form<Fiel
     let secret = form.inspect(&cluster).await?;
     let mut page = rename_page(&secret, &target);
     let batch = Batch::for_rename(&secret, &target);
-    let (plan, (_, notices)) =
-        match try_join(form.plan(&cluster, true), batch.send(&cluster, true)).await {
+    let (plan, notices) =
+        match try_join(form.plan(&cluster, Transfer::Move), batch.check(&cluster)).await {
             Ok(checked) => checked,
             Err(error) => return Ok(page.respond(Some(error))),
         };
+
     page.effects = [notices.warnings, plan_effects(&plan)].concat();
     if !page.effects.is_empty() && form.confirmed != target {
         page.button = "Rename anyway";
@@ -211,18 +214,19 @@ pub(super) async fn set_expiry(
     // A duration counts from the cluster's time, not from this machine's clock.
     let now = Timestamp::from_nanos(Permissions::load(&cluster).await?.caller.now.unsigned_abs());
     let date = match form.expires.trim() {
-        "" | "never" => Some(0),
-        text => ExpiryTime::parse(text).map(|time| time.resolve(now).nanos()),
+        // A date of 0 removes the expiry.
+        "" | "never" => 0,
+        text if let Some(time) = ExpiryTime::parse(text) => time.resolve(now).nanos(),
+        _ => {
+            let text = "Enter an expiry such as 2030-01-31 or 90d, or leave it empty.";
+            return Ok(page.respond(Some(ConsoleError::invalid(text))));
+        }
     };
-    if date.is_none() {
-        let text = "Enter an expiry such as 2030-01-31 or 90d, or leave it empty.";
-        return Ok(page.respond(Some(ConsoleError::invalid(text))));
-    }
 
     let request = v1::UpdateSecretRequest {
         reference: secret.id,
         expected: form.expected,
-        expiry: Some(v1::ExpiryChange { date, ..Default::default() }),
+        expiry: Some(v1::ExpiryChange { date: Some(date), ..Default::default() }),
         ..Default::default()
     };
     Ok(match call!(cluster, SecretsClient::update(request)).await {
@@ -278,30 +282,26 @@ async fn copy_value(cluster: &Cluster, form: &Fields) -> Result<Redirect, Consol
     batch.save(cluster).await
 }
 
+/// Builds the form that confirms a copy, which either replaces a value or creates a secret.
 async fn copy_page(cluster: &Cluster, form: &Fields) -> Result<ManagePage, ConsoleError> {
     let source = form.inspect(cluster).await?;
     let target = &form.target;
     let existing = folder::find(cluster, target).await?;
 
-    let (explanation, effects) = match &existing {
-        Some(existing) => {
-            let users = users(existing)
-                .map(|names| format!("It is used by {names}, whose programs may restart."));
-            let readers = format!("Whoever can read {target} will see this value.");
-            let text = format!("Its value replaces version {} of {target}.", existing.current);
-            (text, users.into_iter().chain([readers]).collect())
+    let mut page = ManagePage::new(&source, "Copy value", "copy");
+    if let Some(existing) = &existing {
+        page.explanation = format!("Its value replaces version {} of {target}.", existing.current);
+        if let Some(names) = users(existing) {
+            page.effects.push(format!("It is used by {names}, whose programs may restart."));
         }
-        None => {
-            let text = format!("Its value becomes the new secret {target}.");
-            (text, plan_effects(&form.plan(cluster, false).await?))
-        }
-    };
+        page.effects.push(format!("Whoever can read {target} will see this value."));
+    } else {
+        page.explanation = format!("Its value becomes the new secret {target}.");
+        page.effects = plan_effects(&form.plan(cluster, Transfer::Copy).await?);
+    }
 
-    let expected = existing.map_or(0, |existing| existing.version_index).to_string();
-    Ok(ManagePage {
-        hidden: vec![("target", target.clone()), ("expected", expected)],
-        explanation,
-        effects,
-        ..ManagePage::new(&source, "Copy value", "copy")
-    })
+    // The copy fails if the target changes before the form is submitted. 0 means that it is absent.
+    let expected = existing.map_or(0, |existing| existing.version_index);
+    page.hidden = vec![("target", target.clone()), ("expected", expected.to_string())];
+    Ok(page)
 }

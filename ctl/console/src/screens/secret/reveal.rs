@@ -92,6 +92,7 @@ async fn read_secret(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
     response.values.pop().ok_or_else(incomplete)
 }
 
+/// Reads a config's current value, which comes with its metadata: configs have no `Read` call.
 async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainValue, ConsoleError> {
     let value = form.target.inspect(cluster).await?;
     let name = value.spec().name.clone();
@@ -99,7 +100,8 @@ async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
         return Err(ConsoleError::invalid("Only the current version of a config can be read."));
     }
 
-    // The cluster leaves the data out instead of refusing the call.
+    // Without the permission, the cluster leaves the data out instead of refusing the call. Only a
+    // Consul key can really be empty.
     if value.data.is_empty() {
         let is_key = name.starts_with(coffer_core::name::CONSUL_FOLDER);
         let subject = if is_key { "This key is empty, or you" } else { "You" };

@@ -92,20 +92,15 @@ fn page(
         nonce: nonce(cluster),
         error,
     };
-    form.kind.page(
-        &format!(
-            "{} {}",
-            if value.rotation.is_some() { "Rotate" } else { "Change" },
-            body.target.name
-        ),
-        &body,
-    )
+    let verb = if value.rotation.is_some() { "Rotate" } else { "Change" };
+    form.kind.page(&format!("{verb} {}", body.target.name), &body)
 }
 
 fn has_fields(value: &v1::Secret) -> bool {
     find_version(value, value.current).is_some_and(|version| version.is_object)
 }
 
+/// Adds the form's value as a new version, and delivers it as the form says.
 async fn rotate(
     cluster: &Cluster,
     value: &v1::Secret,
@@ -128,7 +123,8 @@ async fn rotate(
         expires: form.expiry(cluster)?,
     };
 
-    // After a double click, the value is already current. The request ID handles that case.
+    // After a double click, the first request has already made this value current. Do not report
+    // the second as unchanged: its request ID identifies it as a repeat.
     let is_form_current = version.expected == value.version_index;
     let request = v1::RotateSecretsRequest {
         batch: None,
@@ -142,7 +138,9 @@ async fn rotate(
         merge: has_fields(value),
     };
 
-    if call_for!(cluster, form.kind, rotate(request))?.numbers.contains(&0) {
+    // The number 0 means that no version was added.
+    let response = call_for!(cluster, form.kind, rotate(request))?;
+    if response.numbers.contains(&0) {
         let text = format!("The {} already has this value, so nothing was changed.", form.kind);
         return Err(Status::already_exists(text).into());
     }
