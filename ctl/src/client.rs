@@ -38,7 +38,7 @@ use std::time::Duration;
 use coffer_pki::token::RootDigest;
 use coffer_proto::client::{self, Method};
 use coffer_proto::codec::{Decode, Encode};
-use coffer_proto::v1::{self, AwaitLockResponse, InitResponse, JoinTokensResponse, KeyStatus};
+use coffer_proto::v1::{self, InitResponse, JoinTokensResponse, KeyStatus};
 use coffer_proto::{ErrorReason, Reply, api};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -55,9 +55,7 @@ use crate::args::{ClusterSettingsArgs, UpdateClusterArgs};
 use crate::context::Context;
 use crate::host::{DaemonAddr, Host, ReadConsistency};
 use crate::human::os_error;
-use crate::limits::{
-    CALL_DEADLINE, JOIN_DEADLINE, PAGES_MAX, REQUEST_BYTES_MAX, ROLE_CHANGE_DEADLINE,
-};
+use crate::limits::{CALL_DEADLINE, JOIN_DEADLINE, PAGES_MAX, REQUEST_BYTES_MAX};
 use crate::platform::START_ADVICE;
 use crate::session::{LoginRequired, Session};
 pub(crate) use access::{
@@ -73,7 +71,7 @@ pub(crate) use login::{
 };
 pub(crate) use policy::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 pub(crate) use reading::ReadSecret;
-pub(crate) use roots::RootRotationOptions;
+pub(crate) use roots::RootRotation;
 pub(crate) use secrets::{Content, CreateOptions, MetadataChange, Rotation, print_notices};
 pub(crate) use services::TaskExt;
 pub(crate) use streams::ResponseStream;
@@ -314,12 +312,6 @@ impl Client {
         let settings = Some(settings);
         let request = v1::UpdateClusterRequest { autolock: args.autolock, settings, dry_run };
         self.call(api::cluster::UPDATE, request).await?.pending_key.map(pending_key).transpose()
-    }
-
-    /// Waits until the managers have applied the last autolock change to their disks.
-    pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
-        self.call_within(ROLE_CHANGE_DEADLINE, api::cluster::AWAIT_LOCK, v1::AwaitLockRequest {})
-            .await
     }
 
     /// Returns the active and pending unlock keys. If `rotate` is set, a new pending key is created

@@ -1,9 +1,11 @@
 //! Output formats for `inspect`: a JSON array indented by four spaces, or a template per object.
 
 use coffer_core::template::{FormatError, FormatTemplate};
-use serde_json::Value;
+use serde::Serialize as _;
+use serde_json::ser::PrettyFormatter;
+use serde_json::{Serializer, Value};
 
-const INDENT: &str = "    ";
+const INDENT: &[u8] = b"    ";
 
 /// The output format of `inspect`.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +28,7 @@ impl InspectFormat {
     /// Renders all objects.
     pub(crate) fn render(&self, objects: Vec<Value>) -> Result<String, FormatError> {
         match self {
-            Self::Indented => Ok(pretty_print(&objects.into(), "") + "\n"),
+            Self::Indented => Ok(pretty_print(&objects) + "\n"),
             Self::OneLine => Ok(Value::from(objects).to_string() + "\n"),
             Self::Lines(template) => {
                 objects.iter().map(|fields| Ok(template.render(fields, None)? + "\n")).collect()
@@ -36,26 +38,12 @@ impl InspectFormat {
 }
 
 /// Pretty-prints JSON, keeping empty arrays and objects on one line.
-fn pretty_print(value: &Value, margin: &str) -> String {
-    let inner = format!("{margin}{INDENT}");
-    let lines: Vec<String> = match value {
-        Value::Array(elements) => elements
-            .iter()
-            .map(|element| format!("{inner}{}", pretty_print(element, &inner)))
-            .collect(),
-        Value::Object(fields) => fields
-            .iter()
-            .map(|(key, field)| {
-                format!("{inner}{}: {}", Value::from(key.as_str()), pretty_print(field, &inner))
-            })
-            .collect(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
-    };
-    match (lines.is_empty(), value) {
-        (false, Value::Array(_)) => format!("[\n{}\n{margin}]", lines.join(",\n")),
-        (false, _) => format!("{{\n{}\n{margin}}}", lines.join(",\n")),
-        (true, _) => value.to_string(),
-    }
+fn pretty_print(objects: &[Value]) -> String {
+    let mut text = Vec::new();
+    let mut serializer =
+        Serializer::with_formatter(&mut text, PrettyFormatter::with_indent(INDENT));
+    objects.serialize(&mut serializer).expect("JSON values can be serialized");
+    String::from_utf8(text).expect("JSON is UTF-8")
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ impl Plaintext {
         let Some(path) = file else {
             return match class {
                 Class::Secret if io::stdin().is_terminal() => {
-                    Self::with_size_check(class, "the terminal", prompt::ask_twice(name)?)
+                    Self::from_bytes(class, "the terminal", prompt::ask_twice(name)?)
                 }
                 Class::Secret | Class::Config => Err(ReadError::FileMissing(class)),
             };
@@ -102,12 +102,13 @@ impl Plaintext {
         let size_hint = source.metadata().map_or(0, |metadata| metadata.len().saturating_add(1));
         let bytes_max = READ_LIMIT_FACTOR * (value_bytes_max(class) + 1);
         match read_bounded(source, saturate::<usize>(size_hint), bytes_max) {
-            Ok(bytes) => Self::with_size_check(class, name, bytes),
+            Ok(bytes) => Self::from_bytes(class, name, bytes),
             Err(error) => Err(ReadError::Read { file, reason: os_error(&error) }),
         }
     }
 
-    fn with_size_check(
+    /// Wraps a value, unless it is empty or too large. `name` identifies its source in errors.
+    pub(crate) fn from_bytes(
         class: Class,
         name: &str,
         bytes: Zeroizing<Vec<u8>>,
@@ -151,15 +152,6 @@ impl Plaintext {
     /// Moves the bytes out for use in a request. The caller is responsible for wiping them.
     pub(crate) fn danger_into_bytes(mut self) -> Vec<u8> {
         std::mem::take(&mut *self.0)
-    }
-
-    /// Wraps a value taken from a larger document or the environment.
-    pub(crate) fn from_bytes(
-        class: Class,
-        source: &str,
-        bytes: Zeroizing<Vec<u8>>,
-    ) -> Result<Self, ReadError> {
-        Self::with_size_check(class, source, bytes)
     }
 
     /// Returns an empty placeholder for a value that is not needed.
@@ -256,7 +248,7 @@ mod tests {
                 (limit + 1, Err(ReadError::TooLarge(class))),
             ] {
                 let bytes = read_bounded(source(length), 0, 2 * limit).unwrap();
-                let sized = Plaintext::with_size_check(class, "F", bytes);
+                let sized = Plaintext::from_bytes(class, "F", bytes);
                 let sized = sized.map(|value| value.danger_into_bytes().len());
                 assert_eq!(sized, expected, "{length} bytes of a {class}");
             }

@@ -1,5 +1,6 @@
 //! Random bytes from the kernel, for passwords, session keys, request IDs and unguessable names.
 
+use data_encoding::HEXLOWER;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// Returns `N` random bytes.
@@ -7,6 +8,11 @@ pub(crate) fn bytes<const N: usize>() -> [u8; N] {
     let mut buffer = [0; N];
     fill(&mut buffer);
     buffer
+}
+
+/// Returns a random ID, by which the managers recognize a request that is repeated.
+pub(crate) fn request_id() -> Vec<u8> {
+    bytes::<16>().to_vec()
 }
 
 /// Fills `buffer` with random bytes in place, so that the caller can wipe them.
@@ -21,8 +27,7 @@ pub(crate) fn source() -> SystemRandom {
 
 /// Returns `N` random bytes as a hex string.
 pub(crate) fn hex<const N: usize>() -> String {
-    let digit = |nibble: u8| char::from_digit(nibble.into(), 16).unwrap_or_default();
-    bytes::<N>().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    HEXLOWER.encode(&bytes::<N>())
 }
 
 #[cfg(test)]

@@ -48,6 +48,20 @@ impl Signals {
         Ok(())
     }
 
+    /// Waits for an operation that the cluster carries out. If a signal arrives first, prints
+    /// `notice` and stops waiting, which does not stop the operation.
+    pub(crate) async fn wait_or_detach<E>(
+        mut self,
+        wait: impl Future<Output = Result<(), E>>,
+        notice: &str,
+    ) -> Result<(), E> {
+        tokio::select! {
+            result = wait => return result,
+            () = self.next() => out::error_line(notice),
+        }
+        Ok(())
+    }
+
     /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
         tokio::select! {

@@ -35,14 +35,7 @@ pub(crate) struct RestoreResult {
 }
 
 /// A stream of backup data.
-pub(crate) struct BackupBytes(ResponseStream<v1::SaveBackupResponse, v1::SaveBackupResponse>);
-
-impl BackupBytes {
-    /// Returns the next chunk, or `None` at the end of the stream.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, CallError> {
-        Ok(self.0.next().await?.map(|chunk| chunk.data))
-    }
-}
+type BackupChunks = ResponseStream<v1::SaveBackupResponse, v1::SaveBackupResponse>;
 
 impl Wipe for v1::SaveBackupRequest {
     fn wipe(&mut self) {
@@ -113,7 +106,7 @@ impl Client {
         recipients: Vec<String>,
         mut passphrase: Zeroizing<Vec<u8>>,
         stale: bool,
-    ) -> Result<(BackupHeader, BackupBytes), CallError> {
+    ) -> Result<(BackupHeader, BackupChunks), CallError> {
         let has_passphrase = !passphrase.is_empty();
         let passphrase = std::mem::take(&mut *passphrase);
         let request = Wiped(v1::SaveBackupRequest { recipients, passphrase, stale });
@@ -124,7 +117,7 @@ impl Client {
         if has_passphrase {
             responses = responses.with_min_timeout(KEY_DERIVATION_DEADLINE);
         }
-        Ok((require_header(first.header)?, BackupBytes(responses)))
+        Ok((require_header(first.header)?, responses))
     }
 
     /// Restores a cluster onto this node.
@@ -134,16 +127,10 @@ impl Client {
         options: v1::BackupPiece,
         file: File,
     ) -> Result<RestoreResult, SendError> {
-        let response = self.send_file(api::backup::RESTORE, key, options, Box::new(file)).await?;
-        let v1::RestoreBackupResponse { header: wire_header, node_id, recovery_epoch, pending_key } =
-            response;
+        let v1::RestoreBackupResponse { header, node_id, recovery_epoch, pending_key } =
+            self.send_file(api::backup::RESTORE, key, options, Box::new(file)).await?;
         let unlock_key = pending_key.map(super::pending_key).transpose()?;
-        Ok(RestoreResult {
-            header: require_header(wire_header)?,
-            node_id,
-            recovery_epoch,
-            unlock_key,
-        })
+        Ok(RestoreResult { header: require_header(header)?, node_id, recovery_epoch, unlock_key })
     }
 
     /// Restores individual secrets into the running cluster.

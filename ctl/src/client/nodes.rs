@@ -22,11 +22,8 @@ impl Client {
 
     pub(crate) async fn force_new_cluster(&self) -> Result<InitResponse, CallError> {
         let request = v1::InitRequest { force_new_cluster: true, ..v1::InitRequest::default() };
-        Ok(super::validate_init(
-            self.call_within(ROLE_CHANGE_DEADLINE, api::cluster::INIT, request).await?,
-            false,
-        )?
-        .0)
+        let response = self.call_within(ROLE_CHANGE_DEADLINE, api::cluster::INIT, request).await?;
+        super::validate_init(response, false).map(|(response, _no_key)| response)
     }
 
     pub(crate) async fn rotate_token(
@@ -44,10 +41,8 @@ impl Client {
     pub(crate) async fn inspect_node(&self, reference: &str) -> Result<Node, CallError> {
         let request = v1::InspectNodeRequest { reference: reference.to_owned() };
         let response = self.call(api::nodes::INSPECT, request).await?;
-        response
-            .node
-            .filter(|node| !node.id.is_empty())
-            .ok_or_else(|| super::invalid_response("the node is missing"))
+        let node = response.node.filter(|node| !node.id.is_empty());
+        node.ok_or_else(|| super::invalid_response("the node is missing"))
     }
 
     /// Resolves `self` to a node ID, because calls that modify a node do not accept it.

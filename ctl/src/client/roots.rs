@@ -7,20 +7,9 @@ use zeroize::Zeroize;
 use super::{CallError, Client, ResponseStream, non_empty, require};
 use crate::codec::{Wipe, Wiped};
 use crate::limits::ROLE_CHANGE_DEADLINE;
-use crate::plaintext::Plaintext;
 
-/// The parameters of a root CA rotation.
-#[derive(Default)]
-pub(crate) struct RootRotationOptions {
-    /// The new root certificate in PEM format, or empty to have the managers generate one.
-    pub(crate) certificate: String,
-    pub(crate) key: Option<Plaintext>,
-    pub(crate) lifetime_secs: Option<u64>,
-    pub(crate) waits_for_all: bool,
-    pub(crate) is_compromised: bool,
-    /// URLs of the external CAs that sign with the new root.
-    pub(crate) external: Vec<String>,
-}
+/// A request to rotate the root CA. It may contain the new root's key.
+pub(crate) type RootRotation = Wiped<v1::RotateRootRequest>;
 
 impl Wipe for v1::RotateRootRequest {
     fn wipe(&mut self) {
@@ -33,16 +22,8 @@ impl Client {
     /// were unreachable.
     pub(crate) async fn rotate_root(
         &self,
-        options: RootRotationOptions,
+        request: RootRotation,
     ) -> Result<Vec<String>, CallError> {
-        let request = Wiped(v1::RotateRootRequest {
-            certificate: options.certificate,
-            key: options.key.map_or_default(|key| key.danger_into_bytes()),
-            lifetime_secs: options.lifetime_secs,
-            for_all: options.waits_for_all,
-            compromised: options.is_compromised,
-            external: options.external,
-        });
         Ok(self.call_within(ROLE_CHANGE_DEADLINE, api::roots::ROTATE, request).await?.demoted)
     }
 

@@ -18,8 +18,9 @@ use super::{CallError, Client, Labels, all_pages, invalid_response, require};
 use crate::client::RollbackStep;
 use crate::codec::{Wipe, Wiped};
 use crate::limits::REQUEST_BYTES_MAX;
+use crate::out;
 use crate::plaintext::Plaintext;
-use crate::{out, random};
+use crate::random::request_id;
 
 const DATE_NOT_SET: &str = "warning: an unchanged value keeps its expiry date; to change only the date: coffer secret update --expires DATE NAME";
 const DATE_INHERITED: &str = "warning: the new version keeps the old expiry date; if you renewed the key, change the date: coffer secret update --expires DATE NAME";
@@ -139,11 +140,6 @@ fn print_rotation_warnings(rotation: &Rotation, response: &v1::RotateSecretsResp
         let is_raw = rotation.content == Content::Raw;
         out::error_line(if is_raw { DATE_NOT_INHERITED } else { DATE_INHERITED });
     }
-}
-
-/// Returns a random ID, by which the managers recognize a request that is repeated.
-fn request_id() -> Vec<u8> {
-    random::bytes::<16>().to_vec()
 }
 
 impl Client {

@@ -9,7 +9,7 @@ use coffer_service_spec::Service;
 use coffer_service_spec::message::encode_spec;
 
 use super::{CallError, Client, ResponseStream, all_pages, invalid_response, non_empty, require};
-use crate::random;
+use crate::random::request_id;
 
 /// A stream of task log lines.
 pub(crate) type LogLines = ResponseStream<LogsChunk, LogsChunk>;
@@ -58,10 +58,8 @@ fn validate_log_line(line: LogsChunk) -> Result<LogsChunk, CallError> {
 
 impl Client {
     pub(crate) async fn create_service(&self, spec: &ServiceSpec) -> Result<String, CallError> {
-        let request = v1::CreateServiceRequest {
-            spec: Some(encode_spec(spec)),
-            request_id: random::bytes::<16>().to_vec(),
-        };
+        let request =
+            v1::CreateServiceRequest { spec: Some(encode_spec(spec)), request_id: request_id() };
         let response = Box::pin(self.call(api::services::CREATE_SERVICE, request)).await?;
         non_empty(response.id, "the service's ID")
     }

@@ -4,14 +4,11 @@ use coffer_proto::api;
 use coffer_proto::v1::{self, Volume, VolumeSpec};
 
 use super::{CallError, Client, ResponseStream, all_pages};
-use crate::random;
+use crate::random::request_id;
 
 impl Client {
     pub(crate) async fn create_volume(&self, spec: VolumeSpec) -> Result<(), CallError> {
-        let request = v1::CreateVolumeRequest {
-            spec: Some(spec),
-            request_id: random::bytes::<16>().to_vec(),
-        };
+        let request = v1::CreateVolumeRequest { spec: Some(spec), request_id: request_id() };
         self.call(api::volumes::CREATE_VOLUME, request).await.map(drop)
     }
 

@@ -87,8 +87,8 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     let (header, mut chunks) = client.save_backup(recipients, passphrase, args.stale).await?;
     let mut length = 0_u64;
     while let Some(chunk) = chunks.next().await? {
-        length += saturate::<u64>(chunk.len());
-        target.write(&chunk)?;
+        length += saturate::<u64>(chunk.data.len());
+        target.write(&chunk.data)?;
     }
 
     let is_stdout = target.is_stdout();

@@ -11,7 +11,7 @@ use coffer_proto::v1::{
 use serde_json::json;
 
 use crate::args::{InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, UpdateClusterArgs};
-use crate::client::{CallError, Client, PendingKey, RootRotationOptions, StatusResponse};
+use crate::client::{CallError, Client, PendingKey, RootRotation, StatusResponse};
 use crate::commands::secret::confirm;
 use crate::commands::volume::setup::DRIVER_HINT;
 use crate::commands::{api_port, lock, role_progress, root, status};
@@ -131,7 +131,7 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
 async fn switch_to_external_ca(
     client: &Client,
     dialect: Dialect,
-    new_root: RootRotationOptions,
+    new_root: RootRotation,
     unlock_key: Option<&PendingKey>,
 ) -> Result<(), Failure> {
     let Err(error) = root::rotate_and_wait(client, new_root).await else { return Ok(()) };

@@ -21,17 +21,10 @@ use crate::signals::Signals;
 
 /// Waits until the service converges or the user presses Ctrl-C.
 pub(crate) async fn wait(client: &Client, service_id: &str, quiet: bool) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(Failure::startup)?;
-    tokio::select! {
-        converged = watch(client, service_id, quiet) => converged,
-        () = signals.next() => {
-            out::error_line(format_args!(
-                "Operation continuing in background.\n\
-                 Use `coffer service ps {service_id}` to check progress."
-            ));
-            Ok(())
-        }
-    }
+    let signals = Signals::listen().map_err(Failure::startup)?;
+    let hint = format!("Use `coffer service ps {service_id}` to check progress.");
+    let notice = format!("Operation continuing in background.\n{hint}");
+    signals.wait_or_detach(Box::pin(watch(client, service_id, quiet)), &notice).await
 }
 
 /// Prints the service's progress until its job has finished, or until all of its tasks have been up

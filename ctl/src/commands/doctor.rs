@@ -9,6 +9,7 @@ mod production;
 use std::path::Path;
 
 use coffer_core::environment::SOCKET;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::args::DoctorArgs;
@@ -20,7 +21,8 @@ use crate::out;
 use crate::page::{Page, Tone};
 
 /// The severity of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 enum Grade {
     Fine,
     /// The setup works, but could be faster or safer.
@@ -31,19 +33,9 @@ enum Grade {
     Unseen,
 }
 
-impl Grade {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Fine => "fine",
-            Self::Poor => "poor",
-            Self::Bad => "bad",
-            Self::Unseen => "unseen",
-        }
-    }
-}
-
 /// The result of one check.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
 struct Finding {
     check: &'static str,
     grade: Grade,
@@ -150,12 +142,8 @@ async fn check_runtime(host: &Host) -> Option<Finding> {
 }
 
 fn findings_to_json(findings: &[Finding]) -> String {
-    let entries: Vec<_> = findings
-        .iter()
-        .map(|finding| json!({ "Check": finding.check, "Grade": finding.grade.word(), "Message": finding.message, "Hint": finding.hint }))
-        .collect();
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
-    format!("{}\n", json!({ "Healthy": !is_bad, "Findings": entries }))
+    format!("{}\n", json!({ "Healthy": !is_bad, "Findings": findings }))
 }
 
 fn render_findings(mut page: Page, findings: &[Finding]) -> Page {

@@ -17,18 +17,13 @@ use crate::signals::Signals;
 /// Starts a rotation, or attaches to the one in progress. Ctrl-C does not stop the rotation.
 pub(crate) async fn rotate(host: &Host, detach: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let mut signals = Signals::listen().map_err(Failure::startup)?;
+    let signals = Signals::listen().map_err(Failure::startup)?;
     let status = client.rotate_keys().await?;
     if detach {
         return Ok(out::line(describe(&status))?);
     }
-    tokio::select! {
-        result = watch(&client, status) => result,
-        () = signals.next() => {
-            out::error_line("Operation continuing in background, even if cofferd restarts.");
-            Ok(())
-        }
-    }
+    let notice = "Operation continuing in background, even if cofferd restarts.";
+    signals.wait_or_detach(Box::pin(watch(&client, status)), notice).await
 }
 
 async fn watch(client: &Client, mut status: KeyStatus) -> Result<(), Failure> {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Read};
 
 use coffer_proto::api;
-use coffer_proto::v1::{ActivateUnlockKeyRequest, AwaitLockResponse, UnlockRequest};
+use coffer_proto::v1::{
+    ActivateUnlockKeyRequest, AwaitLockRequest, AwaitLockResponse, UnlockRequest,
+};
 use zeroize::Zeroizing;
 
 use crate::args::UnlockKeyArgs;
@@ -114,7 +116,9 @@ pub(crate) async fn finish_update(
 /// Waits for the managers to apply an autolock change to their disks, and lists any managers that
 /// have not confirmed it. `is_first_key` means that the disks have been in use without autolock.
 async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
-    let AwaitLockResponse { old_audit, unconfirmed, unenrolled } = client.await_lock().await?;
+    let AwaitLockResponse { old_audit, unconfirmed, unenrolled } = client
+        .call_within(ROLE_CHANGE_DEADLINE, api::cluster::AWAIT_LOCK, AwaitLockRequest {})
+        .await?;
 
     if is_first_key {
         out::error_line(NOW_LOCKED);

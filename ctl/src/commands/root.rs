@@ -8,11 +8,12 @@ use std::path::Path;
 
 use coffer_core::secret::Class;
 use coffer_proto::api;
-use coffer_proto::v1::{AbortRootRequest, RootStatusResponse, SignByRequest};
+use coffer_proto::v1::{AbortRootRequest, RootStatusResponse, RotateRootRequest, SignByRequest};
 use serde_json::json;
 
 use crate::args::{ExternalCa, JsonArgs, RootArgs};
-use crate::client::{Client, RootRotationOptions};
+use crate::client::{Client, RootRotation};
+use crate::codec::Wiped;
 use crate::commands::ca::print_pem;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -104,17 +105,17 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         (Some(certificate), Some(key)) => (read_certificate(certificate)?, Some(read(key)?)),
     };
 
-    let options = RootRotationOptions {
+    let request = Wiped(RotateRootRequest {
         certificate,
-        key,
+        key: key.map_or_default(Plaintext::danger_into_bytes),
         lifetime_secs: args.cert_expiry,
-        waits_for_all: args.wait_for_all,
-        is_compromised: args.compromised,
+        for_all: args.wait_for_all,
+        compromised: args.compromised,
         external: external_cas,
-    };
+    });
 
     let client = Client::connect(host).await?;
-    for name in client.rotate_root(options).await? {
+    for name in client.rotate_root(request).await? {
         out::error_line(format_args!(
             "Manager {name} was unreachable and has been demoted, so that the other managers can rotate their peer keys."
         ));
@@ -128,11 +129,9 @@ fn urls(external_cas: &[ExternalCa]) -> Result<Vec<String>, RootError> {
     urls.ok_or(RootError::NoneAmongOthers)
 }
 
-/// Returns the options for the root CA rotation that switches a new cluster to an external CA, or
+/// Returns the request for the root CA rotation that switches a new cluster to an external CA, or
 /// `None` if no external CA was specified.
-pub(crate) fn external_root(
-    external_cas: &[ExternalCa],
-) -> Result<Option<RootRotationOptions>, Failure> {
+pub(crate) fn external_root(external_cas: &[ExternalCa]) -> Result<Option<RootRotation>, Failure> {
     let urls = urls(external_cas)?;
     let files: Vec<_> = external_cas.iter().filter_map(|ca| ca.certificate.as_deref()).collect();
     let certificate = match files.as_slice() {
@@ -140,15 +139,12 @@ pub(crate) fn external_root(
         [file] => read_certificate(file)?,
         _ => return Err(RootError::NoRootOfExternal.into()),
     };
-    Ok(Some(RootRotationOptions { certificate, external: urls, ..Default::default() }))
+    Ok(Some(Wiped(RotateRootRequest { certificate, external: urls, ..Default::default() })))
 }
 
 /// Rotates the root CA and waits for the rotation to finish.
-pub(crate) async fn rotate_and_wait(
-    client: &Client,
-    options: RootRotationOptions,
-) -> Result<(), Failure> {
-    client.rotate_root(options).await?;
+pub(crate) async fn rotate_and_wait(client: &Client, request: RootRotation) -> Result<(), Failure> {
+    client.rotate_root(request).await?;
     watch(client, true).await
 }
 
@@ -187,16 +183,9 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
     if detach {
         return Ok(());
     }
-    let mut signals = Signals::listen().map_err(Failure::startup)?;
-    tokio::select! {
-        result = watch(client, quiet) => result,
-        () = signals.next() => {
-            out::error_line(
-                "Operation continuing in background.\nUse `coffer cluster ca --status` to check progress, or `coffer cluster ca --abort` to abort.",
-            );
-            Ok(())
-        }
-    }
+    let notice = "Operation continuing in background.\nUse `coffer cluster ca --status` to check progress, or `coffer cluster ca --abort` to abort.";
+    let signals = Signals::listen().map_err(Failure::startup)?;
+    signals.wait_or_detach(Box::pin(watch(client, quiet)), notice).await
 }
 
 /// Waits for the rotation to finish. Unless `quiet` is set, shows its progress and then prints the

@@ -50,13 +50,8 @@ async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
 
     let what = format!("a valid join token for a {}", args.role);
-    args.if_missing
-        .ensure(
-            what,
-            async || find(&client, role, &args).await,
-            async || issue(&client, role, &args).await,
-        )
-        .await
+    let find = async || find(&client, role, &args).await;
+    args.if_missing.ensure(what, find, async || issue(&client, role, &args).await).await
 }
 
 /// Finds a usable token with these limits. A token has no name, so any other is a different one.
@@ -128,23 +123,22 @@ fn row(token: Token, now_ns: i64) -> Row {
         None => token.uses.to_string(),
         Some(max) => format!("{}/{max}", token.uses),
     };
-    let [expires, created] = times(&token, now_ns);
+    let expires = format_expiry(&token, now_ns);
+    let created = human::age(now_ns, token.created_at);
     let role = token.role().word().to_owned();
     let status = token.status().word().to_owned();
     let cells = vec![token.id, role, status, uses, expires, created];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 
-/// Formats a token's expiry and creation times.
-fn times(token: &Token, now_ns: i64) -> [String; 2] {
-    let expires = match token.expires_at {
+fn format_expiry(token: &Token, now_ns: i64) -> String {
+    match token.expires_at {
         None => "never".to_owned(),
         Some(expires_at) if expires_at <= now_ns => human::age(now_ns, expires_at),
         Some(expires_at) => {
             format!("in {}", human::duration(expires_at.saturating_sub(now_ns)).to_lowercase())
         }
-    };
-    [expires, human::age(now_ns, token.created_at)]
+    }
 }
 
 async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
