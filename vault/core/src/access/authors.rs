@@ -168,11 +168,14 @@ impl Policy {
         // A group has bindings too, so only the other delegations need an identity.
         let identity = self.identity(identity_name.as_str());
         match delegation {
-            Delegation::Binding(role, names) => self
-                .bindings_of(identity_name.as_str())
-                .iter()
-                .find(|binding| binding.role == *role && binding.names == *names)
-                .map(|binding| binding.until),
+            Delegation::Binding(role, names) => {
+                let mut bindings = self.bindings_of(identity_name.as_str()).iter();
+                Some(
+                    bindings
+                        .find(|binding| binding.role == *role && binding.names == *names)?
+                        .until,
+                )
+            }
             Delegation::Reinstatement if identity?.is_suspended => None,
             Delegation::Reinstatement => Some(identity?.until),
             Delegation::Group(group) => identity?.groups.contains(group).then_some(FOREVER),

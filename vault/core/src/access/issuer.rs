@@ -248,6 +248,7 @@ impl Issuer {
         Err(invalid(problem))
     }
 
+    /// Checks the length of each list and each text, and the size and form of the CA.
     fn require_within_limits(&self) -> Result<(), AccessRefusal> {
         let scopes = self.client.as_ref().map_or(&[][..], |client| &client.scopes);
         for (noun, count, max) in [
@@ -263,11 +264,10 @@ impl Issuer {
 
         let client = self.client.iter().flat_map(|client| [&client.id, &client.groups_claim]);
         let claims = self.required_claims.iter().flat_map(|(name, value)| [name, value]);
-        for text in client.chain(claims).chain(scopes).chain(&self.audiences).chain(&self.id_claims)
-        {
-            if !(1..=ISSUER_FIELD_BYTES_MAX).contains(&text.len())
-                || text.contains(char::is_control)
-            {
+        let lists = scopes.iter().chain(&self.audiences).chain(&self.id_claims);
+        for text in client.chain(claims).chain(lists) {
+            let has_valid_length = (1..=ISSUER_FIELD_BYTES_MAX).contains(&text.len());
+            if !has_valid_length || text.contains(char::is_control) {
                 return Err(invalid(format!(
                     "each of an issuer's settings must be 1 to {ISSUER_FIELD_BYTES_MAX} bytes of text"
                 )));
@@ -275,10 +275,8 @@ impl Issuer {
         }
 
         // Accept only certificates, because the user's file could also contain a private key.
-        if self
-            .ca
-            .as_ref()
-            .is_some_and(|ca| ca.len() > ISSUER_CA_BYTES_MAX || pem_to_der(ca).is_err())
+        if let Some(ca) = &self.ca
+            && (ca.len() > ISSUER_CA_BYTES_MAX || pem_to_der(ca).is_err())
         {
             return Err(invalid(format!(
                 "the CA must contain only PEM certificates and be at most {ISSUER_CA_BYTES_MAX} bytes"

@@ -340,7 +340,10 @@ impl Permissions {
         if !kind.has_names() {
             return self.require(&RequiredPermission::on_all(verb, kind));
         }
+
+        // If the login has ended, that is the real cause.
         self.require_login()?;
+
         let caller = self.describe_caller();
         Err(denied(match (verb, kind) {
             (Verb::See, Kind::Access) => format!(

@@ -340,6 +340,7 @@ impl Policy {
         bindings.iter().any(|binding| binding.role == role && binding.names == *names)
     }
 
+    /// Applies a change to an identity. Adding its first credential creates the identity.
     pub(super) fn change_identity(
         &mut self,
         change: &IdentityChange,
@@ -429,7 +430,8 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         if let Login::Jwt(login) = login {
             self.admit_login(login)?;
-            // With both, removing one would seem to succeed and leave the access in place.
+            // The counterpart differs only in whether it is renewable. If the identity had both,
+            // removing one would seem to succeed and leave the access in place.
             let counterpart = Login::Jwt(login.counterpart());
             if identity.logins.contains(&counterpart) {
                 return Err(invalid(format!(
@@ -479,6 +481,7 @@ impl Policy {
 
         for member in add {
             let mut identity = self.member(member)?;
+            // Adding an existing member again must not fail at the limit.
             let others = identity.groups.iter().filter(|group| *group != name).count();
             AccessRefusal::require_capacity(others, IDENTITY_GROUPS_MAX, "groups per identity")?;
             identity.groups.insert(name.clone());

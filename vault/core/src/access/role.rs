@@ -93,39 +93,46 @@ impl From<Class> for Kind {
 impl Role {
     /// Returns whether the role allows an action on this kind of object.
     pub fn allows(self, verb: Verb, kind: Kind) -> bool {
-        // Each row has a role's verbs for each kind: `s` is see, `r` is read, `u` is use, `w` is
-        // write, `x` is remove and `g` is register.
-        let [secret, config, service, node, cluster, access, audit, cert] = match self {
-            Self::Viewer => ["", "", "s", "s", "", "", "", ""],
-            Self::Certifier => ["", "", "", "", "", "", "", "su"],
-            Self::Reader => ["sr", "sr", "", "", "", "", "", ""],
-            Self::Registrar => ["", "", "sg", "", "", "", "", ""],
-            Self::Deployer => ["su", "sruwx", "srwx", "s", "s", "", "", "sux"],
-            Self::Developer => ["sruwx", "sruwx", "srwx", "s", "s", "", "", "sux"],
-            Self::Operator => ["s", "s", "srw", "swx", "s", "", "r", "s"],
-            Self::Auditor => ["s", "s", "s", "s", "s", "s", "r", "s"],
-            Self::Admin => ["sruwx", "sruwx", "srwxg", "swx", "sw", "sw", "r", "suwx"],
-        };
+        self.verbs_on(kind).contains(&verb)
+    }
 
-        let verbs = match kind {
-            Kind::Secret => secret,
-            Kind::Config => config,
-            Kind::Service => service,
-            Kind::Node => node,
-            Kind::Cluster => cluster,
-            Kind::Access => access,
-            Kind::Audit => audit,
-            Kind::Cert => cert,
-        };
+    /// Defines the roles. Whatever is not listed here is denied.
+    #[expect(clippy::match_same_arms, reason = "grouped by role, so that each can be reviewed")]
+    fn verbs_on(self, kind: Kind) -> &'static [Verb] {
+        use Kind::{Access, Audit, Cert, Cluster, Config, Node, Secret, Service};
+        use Verb::{Read, Register, Remove, See, Use, Write};
 
-        verbs.contains(match verb {
-            Verb::See => 's',
-            Verb::Read => 'r',
-            Verb::Use => 'u',
-            Verb::Write => 'w',
-            Verb::Remove => 'x',
-            Verb::Register => 'g',
-        })
+        match (self, kind) {
+            (Self::Viewer, Service | Node) => &[See],
+            (Self::Reader, Secret | Config) => &[See, Read],
+            (Self::Registrar, Service) => &[See, Register],
+            (Self::Certifier, Cert) => &[See, Use],
+
+            (Self::Auditor, Secret | Config | Service | Node | Cluster | Access | Cert) => &[See],
+            (Self::Auditor, Audit) => &[Read],
+
+            (Self::Operator, Secret | Config | Cluster | Cert) => &[See],
+            (Self::Operator, Service) => &[See, Read, Write],
+            (Self::Operator, Node) => &[See, Write, Remove],
+            (Self::Operator, Audit) => &[Read],
+
+            // These two differ only in what they may do with secrets.
+            (Self::Deployer, Secret) => &[See, Use],
+            (Self::Developer, Secret) => &[See, Read, Use, Write, Remove],
+            (Self::Deployer | Self::Developer, Config) => &[See, Read, Use, Write, Remove],
+            (Self::Deployer | Self::Developer, Service) => &[See, Read, Write, Remove],
+            (Self::Deployer | Self::Developer, Node | Cluster) => &[See],
+            (Self::Deployer | Self::Developer, Cert) => &[See, Use, Remove],
+
+            (Self::Admin, Secret | Config) => &[See, Read, Use, Write, Remove],
+            (Self::Admin, Service) => &[See, Read, Write, Remove, Register],
+            (Self::Admin, Node) => &[See, Write, Remove],
+            (Self::Admin, Cluster | Access) => &[See, Write],
+            (Self::Admin, Audit) => &[Read],
+            (Self::Admin, Cert) => &[See, Use, Write, Remove],
+
+            _ => &[],
+        }
     }
 
     /// Returns whether the role can get a secret's value, directly or through a service.

@@ -234,6 +234,7 @@ impl Policy {
         let bound: BTreeSet<_> = reported.filter(|group| self.is_bound(group, now)).collect();
         let groups: Vec<_> = bound.into_iter().take(IDENTITY_GROUPS_MAX).collect();
 
+        // Someone with neither a login nor an invitation can be admitted only through a group.
         let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
         let is_new = !is_known && request.code.is_none();
         if is_new && groups.is_empty() {
@@ -346,6 +347,8 @@ impl Policy {
         }
 
         let origin = SessionOrigin::Jwt(login.clone());
+
+        // A program's login already exists, so only its session has to be stored.
         if !self.is_for_people(login.issuer()) {
             let identity = self.identity_for_jwt(entry, now)?;
             // By default renewals cannot extend the session, because nothing shows that the job is
@@ -444,8 +447,8 @@ impl Policy {
     }
 
     pub(super) fn make_room_for_program(&mut self, now: Timestamp) {
-        let dropped_by = self.expiry_cutoff(now, self.programs.len(), PROGRAM_SESSIONS_MAX);
-        self.programs.make_room(PROGRAM_SESSIONS_MAX, dropped_by);
+        let cutoff = self.expiry_cutoff(now, self.programs.len(), PROGRAM_SESSIONS_MAX);
+        self.programs.make_room(PROGRAM_SESSIONS_MAX, cutoff);
     }
 
     /// Adds a token, first removing expired ones to make room.
@@ -467,8 +470,8 @@ impl Policy {
             return Err(invalid("this token already exists"));
         }
 
-        let dropped_by = self.expiry_cutoff(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
-        for expired in identity.tokens.extract_if(.., |token| token.until <= dropped_by) {
+        let cutoff = self.expiry_cutoff(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
+        for expired in identity.tokens.extract_if(.., |token| token.until <= cutoff) {
             self.programs.remove_matching(&identity.name, |session| {
                 session.origin == SessionOrigin::Token(expired.digest)
             });

@@ -38,10 +38,7 @@ impl Issuer {
 
         for &word in settings {
             match word.split_once('=') {
-                Some((name, value)) => {
-                    let value = percent_decoded(value).ok_or_else(|| invalid("write '%' as '%25'"));
-                    issuer.set(name, value?)?;
-                }
+                Some((setting, encoded)) => issuer.set(setting, decode_value(encoded)?)?,
                 None if word == "private" => issuer.is_private = true,
                 None if word == "device-flow" => issuer.client_mut().allows_device_flow = true,
                 None => return Err(invalid(SETTINGS)),
@@ -110,7 +107,8 @@ impl Issuer {
         words.join(" ")
     }
 
-    /// Returns the names and values that `set` needs to recreate the issuer.
+    /// Returns the names and values that `set` needs to recreate the issuer. `encode` formats the
+    /// CA and the keys.
     fn settings(&self, encode: fn(&[u8]) -> String) -> Vec<(&'static str, String)> {
         let mut settings = Vec::new();
         if let Some(client) = &self.client {
@@ -149,6 +147,10 @@ impl fmt::Display for Issuer {
             format!("sha256:{:.16}", HEXLOWER.encode(digest(&SHA256, bytes).as_ref()))
         }))
     }
+}
+
+fn decode_value(encoded: &str) -> Result<String, AccessRefusal> {
+    percent_decoded(encoded).ok_or_else(|| invalid("write '%' as '%25'"))
 }
 
 fn decode_base64(value: &str) -> Result<String, AccessRefusal> {
