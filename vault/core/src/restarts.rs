@@ -167,6 +167,7 @@ impl Restarts {
             survey.holders.drain(..).map(|seen| (seen.key.clone(), seen)).collect();
         let elapsed_minutes = (now.as_secs() / 60).saturating_sub(self.now.as_secs() / 60);
 
+        // Start to track the holders that are new.
         for (key, seen) in &observations {
             let is_continuous = self.survey.answering.contains(&seen.kind);
             self.holders

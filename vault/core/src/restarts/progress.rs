@@ -206,33 +206,25 @@ impl Progress {
         }
     }
 
-    /// Stores an observation, and begins a trial if the holder has got new values by itself.
+    /// Stores an observation, and begins a trial if the holder has taken up new values by itself.
     fn record(&mut self, mut seen: Observation, now: Duration, is_continuous: bool) -> Change {
-        let is_new_run = !seen.run.is_empty() && seen.run != self.seen.run;
-        seen.condition = self.interpret(&seen, is_new_run, is_continuous);
-        let has_new_values = self.carry_over(&mut seen, is_new_run);
+        // Complete the observation first, because everything below relies on it.
+        seen.condition = self.interpret(&seen, is_continuous);
+        let has_new_values = self.carry_over(&mut seen);
 
-        // Becoming ready is no change, since a proof counts from the start.
-        let was_running = self.seen.condition.is_running();
-        let keeps_running = was_running && seen.condition.is_running();
-        let is_steady = !is_new_run && (keeps_running || seen.condition == self.seen.condition);
+        // An idle holder is not blamed for restarts that happened while nobody was watching.
+        let counts_restarts = is_continuous || !matches!(self.phase, Phase::Idle);
+        let has_restarted_itself = counts_restarts && seen.restarts > self.seen.restarts;
+        let mut lasted = self.length_of_ended_run(&seen, now);
 
-        let mut lasted = None;
-        if is_new_run && !seen.condition.is_alive() {
-            // The run began and ended between two surveys.
-            lasted = Some(Duration::ZERO);
-        } else if was_running && !is_steady {
-            lasted = Some(self.steady(now));
-        }
-        let has_restarted_itself = seen.restarts > self.seen.restarts
-            && (is_continuous || !matches!(self.phase, Phase::Idle));
-
-        if !is_steady {
+        if !self.is_unchanged(&seen) {
             self.since = now;
         }
-        self.lacks_network &= !is_new_run;
-        if is_new_run && matches!(self.phase, Phase::Dismissed) {
-            self.phase = Phase::Idle;
+        if self.is_new_run(&seen) {
+            self.lacks_network = false;
+            if matches!(self.phase, Phase::Dismissed) {
+                self.phase = Phase::Idle;
+            }
         }
 
         if self.needs_trial(&seen, has_new_values) {
@@ -244,6 +236,28 @@ impl Progress {
 
         self.seen = seen;
         Change { has_restarted_itself, lasted }
+    }
+
+    /// Returns whether the holder has started since the stored observation. The run is empty if the
+    /// engine no longer knows it.
+    fn is_new_run(&self, seen: &Observation) -> bool {
+        !seen.run.is_empty() && seen.run != self.seen.run
+    }
+
+    /// Returns whether the holder is still in the same run and condition. Becoming ready is not a
+    /// change, because a proof counts from the start.
+    fn is_unchanged(&self, seen: &Observation) -> bool {
+        let keeps_running = self.seen.condition.is_running() && seen.condition.is_running();
+        !self.is_new_run(seen) && (keeps_running || seen.condition == self.seen.condition)
+    }
+
+    /// Returns how long the holder had been running properly, if `seen` shows that this has ended.
+    fn length_of_ended_run(&self, seen: &Observation, now: Duration) -> Option<Duration> {
+        if self.is_new_run(seen) && !seen.condition.is_alive() {
+            // The run began and ended between two surveys.
+            return Some(Duration::ZERO);
+        }
+        (self.seen.condition.is_running() && !self.is_unchanged(seen)).then(|| self.steady(now))
     }
 
     /// Returns whether the holder has taken up new values by itself, and must now prove them.
@@ -259,52 +273,53 @@ impl Progress {
         }
     }
 
-    /// Decides why a holder is down, where its engine leaves that open. A request to stop it may
-    /// have been missed, so the benefit of the doubt goes to the person, unless it is on trial.
-    fn interpret(&self, seen: &Observation, is_new_run: bool, is_continuous: bool) -> Condition {
+    /// Decides whether a holder that is down was stopped on request or exited by itself, where its
+    /// engine leaves that open. Any other condition is returned as it is.
+    fn interpret(&self, seen: &Observation, is_continuous: bool) -> Condition {
         use Condition::{Crashed, Finished, Inactive, Stopped};
 
-        let condition = seen.condition;
-        let is_down = [Crashed, Finished, Inactive, Stopped].contains(&condition);
-        let is_certain = condition == Stopped && !seen.is_run_inherited;
-        if !is_down || is_certain {
-            return condition;
+        let reported = seen.condition;
+        let previous = self.seen.condition;
+        let is_same_run = !self.is_new_run(seen);
+
+        let is_doubtful_stop = reported == Stopped && seen.is_run_inherited;
+        if !is_doubtful_stop && !matches!(reported, Crashed | Finished | Inactive) {
+            return reported;
         }
 
         // An engine that is shutting down may finish a restart, and then it or its successor stops
         // the container for good. So a run that began and ended unseen does not count as the start
         // that Coffer owes.
-        let previous = self.seen.condition;
-        let is_container = self.seen.kind == HolderKind::Container;
-        let was_unseen = !is_continuous
-            || (!is_new_run && previous == Inactive)
-            || (is_container && condition == Inactive);
-        if was_unseen && matches!(self.phase, Phase::Owed(_)) {
+        let is_still_inactive = is_same_run && previous == Inactive;
+        let is_inactive_container = self.seen.kind == HolderKind::Container && reported == Inactive;
+        let has_ended_unseen = !is_continuous || is_still_inactive || is_inactive_container;
+        if has_ended_unseen && matches!(self.phase, Phase::Owed(_)) {
             return Inactive;
         }
-        if condition == Stopped {
+        if reported == Stopped {
             return Stopped;
         }
 
         // The first verdict on a run stands, until `systemctl reset-failed`.
-        let was_reset = (previous, condition) == (Crashed, Inactive);
-        if !is_new_run && !was_reset && [Crashed, Finished, Stopped].contains(&previous) {
+        let was_reset = previous == Crashed && reported == Inactive;
+        if is_same_run && !was_reset && matches!(previous, Crashed | Finished | Stopped) {
             return previous;
         }
 
-        let is_taken_for_stop = if is_continuous {
-            condition == Inactive && !self.phase.is_unproven()
-        } else {
-            !self.is_on_trial()
-        };
-        if is_taken_for_stop {
+        // A request to stop it may have been missed. Assume that there was one, unless the exit
+        // could be the fault of new values.
+        if !is_continuous && !self.is_on_trial() {
             return Stopped;
         }
-        if condition == Inactive { Finished } else { condition }
+        if reported != Inactive {
+            return reported;
+        }
+        if is_continuous && !self.phase.is_unproven() { Stopped } else { Finished }
     }
 
     /// Fills in what the engine no longer knows, and returns whether the holder has other versions.
-    fn carry_over(&self, seen: &mut Observation, is_new_run: bool) -> bool {
+    fn carry_over(&self, seen: &mut Observation) -> bool {
+        let is_new_run = self.is_new_run(seen);
         if seen.run.is_empty() {
             seen.run.clone_from(&self.seen.run);
         }
@@ -341,24 +356,22 @@ impl Progress {
     fn observe_start(&mut self, now: Duration) {
         let Phase::Owed(intent) = &self.phase else { return };
         let Observation { id, run, condition, settings, .. } = &self.seen;
+
+        // Until the engine has answered the request, the holder's condition says nothing about it.
         if self.attempts.is_in_flight {
             return;
         }
 
         #[cfg(any(test, feature = "planted"))]
-        {
-            use crate::planted::{Bug, on};
-            let has_error = [Condition::Stranded, Condition::StartFailed].contains(condition);
-            let is_inherited = self.attempts.last.is_none() && *condition == Condition::Inactive;
-            if has_error && on(Bug::FailedStartTakenForStop)
-                || is_inherited && on(Bug::IntentLostAtRestart)
-            {
-                return self.dismiss();
-            }
+        if self.triggers_planted_bug() {
+            return self.dismiss();
         }
 
         let is_gone = matches!(condition, Condition::Removed | Condition::Vanished);
+        // An engine that is shutting down may lose sight of its containers for a moment.
+        let is_gone_for_good = is_gone && self.steady(now) >= RECOVERY;
         let is_new_run = *run != intent.run;
+
         if is_new_run && condition.has_started() {
             self.begin_trial(Trial { awaited: intent.awaited.clone(), ..Trial::default() }, now);
         } else if is_new_run && *condition == Condition::Stopped {
@@ -379,13 +392,25 @@ impl Progress {
             if self.steady(now) >= START_TIMEOUT {
                 self.release();
             }
-        } else if *id != intent.id || (is_gone && self.steady(now) >= RECOVERY) {
-            // The wait is for an engine that has lost sight of its containers while shutting down.
+        } else if *id != intent.id || is_gone_for_good {
+            // The holder that Coffer meant to start no longer exists.
             self.cancel_intent();
         } else if intent.had_restart_policy && !settings.has_restart_policy {
             // An operator has removed its restart policy, so it is meant to stay stopped.
             self.dismiss();
         }
+    }
+
+    /// Returns whether a bug that a test has planted makes Coffer forget the start that it owes.
+    #[cfg(any(test, feature = "planted"))]
+    fn triggers_planted_bug(&self) -> bool {
+        use crate::planted::{Bug, on};
+
+        let condition = self.seen.condition;
+        let has_error = matches!(condition, Condition::Stranded | Condition::StartFailed);
+        let is_inherited = self.attempts.last.is_none() && condition == Condition::Inactive;
+        (has_error && on(Bug::FailedStartTakenForStop))
+            || (is_inherited && on(Bug::IntentLostAtRestart))
     }
 
     fn has_failed(&self, change: &Change, now: Duration) -> bool {
@@ -404,7 +429,7 @@ impl Progress {
         if condition == Condition::StartFailed {
             return is_news;
         }
-        condition == Condition::Looping || change.has_restarted_itself && was_brief
+        condition == Condition::Looping || (change.has_restarted_itself && was_brief)
     }
 
     /// Returns whether the condition of a holder that is not idle is a failure.
@@ -426,6 +451,7 @@ impl Progress {
             | Condition::Crashed
             | Condition::Stranded
             | Condition::StartFailed => true,
+            // After this long, Docker Swarm is assumed to have replaced it on another node.
             Condition::Replaced => self.steady(now) < REPLACEMENT,
             // Any other program may simply have done its work.
             Condition::Finished | Condition::Cycling => {
@@ -672,7 +698,7 @@ impl Progress {
 
         // Of those that are down, only one that has failed may be started.
         let has_exited = matches!(condition, Condition::Crashed | Condition::StartFailed)
-            || *condition == Condition::Finished && self.is_blamed();
+            || (*condition == Condition::Finished && self.is_blamed());
         let has_reason =
             self.seen.is_outdated() || self.lacks_network || self.follows_dependency && is_failing;
 

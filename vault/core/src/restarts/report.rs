@@ -34,12 +34,13 @@ impl Restarts {
             mounted.map(|name| (name.as_str(), VolumeUse::default())).collect();
 
         for (key, holder) in &self.holders {
-            let is_expected = holder.phase.is_unproven() || matches!(holder.phase, Phase::Failing);
+            let is_failing = matches!(holder.phase, Phase::Failing);
+            let is_expected = is_failing || holder.phase.is_unproven();
             if !holder.seen.condition.is_alive() && !is_expected {
                 continue;
             }
 
-            let is_waiting = holder.awaits_restart() || matches!(holder.phase, Phase::Failing);
+            let is_waiting = is_failing || holder.awaits_restart();
             let dependency =
                 if is_waiting { self.awaited_dependency(key, dependencies) } else { None };
             for (volume, mount) in &holder.seen.mounts {
@@ -65,14 +66,10 @@ impl Restarts {
 
         let mut candidates = Vec::new();
         for key in self.holders.keys() {
-            if let Some(holder) = self.restartable(key, dependencies) {
-                let is_needed = needed.contains(key.as_str());
-                candidates.push(Candidate {
-                    holder,
-                    is_needed,
-                    is_rollback: self.is_rollback(holder),
-                });
-            }
+            let Some(holder) = self.restartable(key, dependencies) else { continue };
+            let is_needed = needed.contains(key.as_str());
+            let is_rollback = self.is_rollback(holder);
+            candidates.push(Candidate { holder, is_needed, is_rollback });
         }
 
         // Those that fewer failures can hold back go first, or they would wait behind the others.
@@ -119,66 +116,69 @@ impl Restarts {
     ) -> ReportedHolder {
         let seen = &holder.seen;
         let on_rotation = seen.settings.on_rotation;
-        let shown = self.survey.shown.get(volume).map_or(&[][..], Vec::as_slice);
-
-        let is_silent = !self.survey.answering.contains(&seen.kind);
         let awaits_restart =
             holder.awaits_restart() && (mount.is_outdated() || holder.lacks_network);
-        let may_lack_volume = awaits_restart && !is_silent && mount.missing_value.is_empty();
-        let missing_volume = if may_lack_volume { seen.missing_volume() } else { None };
 
         let mut reported = ReportedHolder {
             awaits_restart,
             dependency: dependency.map_or_default(|other| other.seen.name.clone()),
-            missing_volume: missing_volume.unwrap_or_default().to_owned(),
             mistake: seen.settings.mistake.clone(),
             missing_value: mount.missing_value.clone(),
             is_delivery_only: seen.settings.is_delivery_only,
             ..ReportedHolder::new(seen.kind, &seen.name, mount.held.clone(), on_rotation)
         };
 
-        // The details of each run are left out, or a crash loop would fill the managers' log.
-        if let Some(mut failure) = self.describe_failure(holder, dependency.is_some()) {
-            // If nothing will give it the newest files, report them as tried.
-            let is_stuck = !failure.is_recovering && !shown.is_empty();
-            if is_stuck || reported.held.is_empty() {
-                reported.held = mount.next.clone().unwrap_or_else(|| mount.share_of(shown));
-            }
-            failure.worked_with = replaced_versions(holder);
-
-            swarm_slot(&seen.name).unwrap_or(&seen.name).clone_into(&mut reported.name);
-            reported.failure = Some(failure);
-            return reported;
+        // A missing value already explains why the restart has to wait.
+        if awaits_restart && self.is_answering(holder) && mount.missing_value.is_empty() {
+            reported.missing_volume = seen.missing_volume().map_or_default(str::to_owned);
         }
 
+        // A failing holder's run is not described, or a crash loop would fill the managers' log.
+        let shown = self.survey.shown.get(volume).map_or_default(Vec::as_slice);
+        match self.describe_failure(holder, dependency.is_some()) {
+            Some(failure) => add_failure(&mut reported, failure, mount, shown),
+            None => self.add_run(&mut reported, holder, mount, shown),
+        }
+        reported
+    }
+
+    /// Adds which versions a working holder uses, and how far it has proven them.
+    fn add_run(
+        &self,
+        reported: &mut ReportedHolder,
+        holder: &Progress,
+        mount: &Mount,
+        shown: &[HeldVersion],
+    ) {
         // Only its opens say which of its files a container uses, unless Coffer notifies it.
         let is_unnotified =
-            seen.kind == HolderKind::Container && on_rotation == OnRotation::Nothing;
-        let are_files_known = !is_silent || !shown.is_empty();
-        if is_unnotified && are_files_known {
+            reported.kind == HolderKind::Container && reported.on_rotation == OnRotation::Nothing;
+        if is_unnotified && (self.is_answering(holder) || !shown.is_empty()) {
             reported.held = mount.share_of(shown);
         }
 
         reported.proof = self.proof_of(holder);
         if matches!(reported.proof, Proof::Brief | Proof::Full) {
-            reported.image.clone_from(&seen.settings.image);
+            reported.image.clone_from(&holder.seen.settings.image);
         }
 
         let opened: BTreeSet<_> = mount.opened.iter().chain(&mount.copied).copied().collect();
-        ReportedHolder {
-            opened: Vec::from_iter(opened),
-            has_copies: !mount.copied.is_empty(),
-            overridden: mount.overridden.clone(),
-            is_unobserved: mount.is_unobserved,
-            lacks_variables: mount.lacks_variables,
-            has_old_variables: mount.has_old_variables,
-            ..reported
-        }
+        reported.opened = Vec::from_iter(opened);
+        reported.has_copies = !mount.copied.is_empty();
+        reported.overridden.clone_from(&mount.overridden);
+        reported.is_unobserved = mount.is_unobserved;
+        reported.lacks_variables = mount.lacks_variables;
+        reported.has_old_variables = mount.has_old_variables;
+    }
+
+    /// Returns whether the holder's engine answered the last survey.
+    fn is_answering(&self, holder: &Progress) -> bool {
+        self.survey.answering.contains(&holder.seen.kind)
     }
 
     /// Returns how far a holder has proven its values. A full proof needs an engine that answers.
     fn proof_of(&self, holder: &Progress) -> Proof {
-        let is_silent = !self.survey.answering.contains(&holder.seen.kind);
+        let is_silent = !self.is_answering(holder);
         let is_restarted = holder.seen.settings.on_rotation == OnRotation::Restart;
         match holder.phase {
             Phase::Owed(_) | Phase::Proving(_) => Proof::Pending,
@@ -210,6 +210,7 @@ impl Restarts {
             is_blamed: recorded.is_none_or(|failure| failure.is_blamed),
             is_repeated: recorded.is_some_and(|failure| failure.is_repeated || !is_failing),
             is_down: !holder.seen.condition.is_alive(),
+            worked_with: replaced_versions(holder),
             ..problem
         })
     }
@@ -236,7 +237,7 @@ impl Restarts {
             attempts.error.clone().unwrap_or_else(|| format!("see: {}", seen.logs_command()));
         Some(if attempts.are_exhausted() {
             lasting(&format!("it is stopped, and Coffer has given up starting it; {cause}"))
-        } else if !self.survey.answering.contains(&seen.kind) {
+        } else if !self.is_answering(holder) {
             passing("it is stopped, and its engine does not answer")
         } else if let Some(volume) = seen.missing_volume() {
             let reason = format!("it is stopped until volume {volume} is available");
@@ -247,6 +248,24 @@ impl Restarts {
             passing("it is stopped, and has yet to start again")
         })
     }
+}
+
+/// Adds a failure, in a form that stays the same from one run of the holder to the next.
+fn add_failure(
+    holder: &mut ReportedHolder,
+    failure: HolderFailure,
+    mount: &Mount,
+    shown: &[HeldVersion],
+) {
+    // If nothing will give it the newest files, report them as tried.
+    let is_stuck = !failure.is_recovering && !shown.is_empty();
+    if is_stuck || holder.held.is_empty() {
+        holder.held = mount.next.clone().unwrap_or_else(|| mount.share_of(shown));
+    }
+
+    // Docker Swarm gives each replacement a new name.
+    holder.name = swarm_slot(&holder.name).unwrap_or(&holder.name).to_owned();
+    holder.failure = Some(failure);
 }
 
 /// Creates a failure that should end without an operator.
