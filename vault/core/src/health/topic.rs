@@ -22,6 +22,12 @@ impl Topic {
         Self::for_cluster(&format!("{kind}/{manager}"))
     }
 
+    /// Returns the manager in an ID that [`Self::for_manager`] has built. A new leader knows only
+    /// the IDs of the warnings that its predecessor reported.
+    pub(crate) fn manager_of(id: &str) -> Option<&str> {
+        id.rsplit_once('/').map(|(_, manager)| manager)
+    }
+
     /// Identifies a warning that lists objects.
     pub fn for_objects(kind: &str, names: impl IntoIterator<Item = impl Display>) -> Self {
         Self {

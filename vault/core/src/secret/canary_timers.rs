@@ -28,7 +28,9 @@ enum Verdict {
 
 /// The time at which this manager first saw all canary tasks holding each version.
 #[derive(Debug, Default)]
-pub struct CanaryTimers(BTreeMap<(ObjectId, u32), Timestamp>);
+pub struct CanaryTimers {
+    healthy_since: BTreeMap<(ObjectId, u32), Timestamp>,
+}
 
 /// Verdicts grouped by class and start time.
 type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
@@ -36,7 +38,7 @@ type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict
 /// Returns a decision for every canary that has passed or failed by `now`.
 pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<Decision> {
     let mut groups = RotationGroups::new();
-    let mut previous = std::mem::take(timers);
+    let previous = std::mem::take(&mut timers.healthy_since);
     let subscribers_by_object = subscribers(state);
     let mut canary_targets = CanaryTargets::new();
 
@@ -57,15 +59,10 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
 
         // Any other verdict drops the timer, so the monitor period starts again.
         let key = (object.id, version.number);
-        let since = previous.0.remove(&key).unwrap_or(now);
+        let since = previous.get(&key).copied().unwrap_or(now);
         if verdict == Verdict::Healthy {
-            timers.0.insert(key, since);
-
-            let periods =
-                subscribers.iter().map(|subscriber| subscriber.service.spec.update.monitor_ns);
-            let is_monitored = now < since.plus(periods.max().unwrap_or(0));
-            let expects_open = !subscribers.is_empty() && now < since.plus(OPEN_TIMEOUT_NS);
-            if is_monitored || (expects_open && !state.is_opened(object, version.number)) {
+            timers.healthy_since.insert(key, since);
+            if trial.must_wait(subscribers, since, now) {
                 verdict = Verdict::Wait;
             }
         }
@@ -174,6 +171,16 @@ impl Trial<'_> {
         services.fold(holders, Verdict::max)
     }
 
+    /// Returns whether a canary that has been healthy `since` then is still being monitored, or is
+    /// still waiting for a program to open its version.
+    fn must_wait(&self, subscribers: &[Subscriber<'_>], since: Timestamp, now: Timestamp) -> bool {
+        let periods =
+            subscribers.iter().map(|subscriber| subscriber.service.spec.update.monitor_ns);
+        let is_monitored = now < since.plus(periods.max().unwrap_or(0));
+        let expects_open = !subscribers.is_empty() && now < since.plus(OPEN_TIMEOUT_NS);
+        is_monitored || (expects_open && !self.state.is_opened(self.object, self.version.number))
+    }
+
     /// Returns the worst verdict among a service's canary tasks.
     fn judge_service(
         &self,
@@ -265,7 +272,6 @@ impl Trial<'_> {
     fn task_failed(&self, service: &Service, task: &Task, error: &str) -> Verdict {
         let service = service.spec.name.to_string();
         let node = self.state.node_name(task.node);
-        let error = error.strip_prefix("task: ").unwrap_or(error);
         let reason = format!("task {} on {node} failed: {error}", task.name(&service));
         Verdict::Failed(Failure { service, reason })
     }

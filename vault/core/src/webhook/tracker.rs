@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::message::{digest, one_line};
 use super::{Message, ReportedWarning};
-use crate::health::{HealthFacts, Warning};
+use crate::health::{HealthFacts, Topic, Warning};
 use crate::id::ClusterId;
 use crate::time::Timestamp;
 use crate::token_bucket::{Rate, TokenBucket};
@@ -88,14 +88,14 @@ impl Tracker {
         // In reverse, so that the first of several warnings with one ID provides the text.
         for warning in warnings.into_iter().rev() {
             let entry = self.0.entry(warning.topic.id.clone());
-            entry
-                .or_insert_with(|| TrackedWarning::new(now.secs))
-                .record_occurrence(warning, now.secs);
+            let tracked = entry.or_insert_with(|| TrackedWarning::new(now.secs));
+            tracked.record_occurrence(warning, now.secs);
         }
+
         self.0.retain(|id, tracked| {
             // A manager that does not respond cannot say whether it still has a problem.
             let mut silent = now.facts.managers.iter().filter(|manager| manager.has_missed_call);
-            if silent.any(|manager| id.ends_with(&format!("/{}", manager.hostname))) {
+            if silent.any(|manager| Topic::manager_of(id) == Some(manager.hostname.as_str())) {
                 tracked.ends_secs = now.secs.saturating_add(END_SECS);
             }
             tracked.advance(id, now);
@@ -134,10 +134,8 @@ impl Tracker {
     }
 
     pub(super) fn reported(&self) -> BTreeMap<String, ReportedWarning> {
-        self.0
-            .iter()
-            .filter_map(|(id, tracked)| Some((id.clone(), tracked.reported.clone()?)))
-            .collect()
+        let warnings = self.0.iter();
+        warnings.filter_map(|(id, tracked)| Some((id.clone(), tracked.reported.clone()?))).collect()
     }
 }
 
@@ -217,13 +215,13 @@ impl TrackedWarning {
             self.reported_names.get_or_insert_with(|| names.keys().cloned().collect());
             return None;
         }
+        // A warning that has lasted only a moment is not reported yet.
         if last_seen_secs.saturating_sub(*first_seen_secs) < BEGIN_SECS {
             return None;
         }
 
-        let before = self.reported_names.take();
-        let has_baseline = before.is_some();
-        let before = before.unwrap_or_default();
+        let has_baseline = self.reported_names.is_some();
+        let before = self.reported_names.take().unwrap_or_default();
         let after = self.reported_names.insert(names.keys().cloned().collect());
         let added = sample(after.difference(&before));
         let removed = sample(before.difference(after));
