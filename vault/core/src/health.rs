@@ -422,6 +422,7 @@ pub fn backup_note(facts: &HealthFacts, has_secrets: bool) -> Option<(String, St
     (has_secrets && is_unprotected && is_young).then(|| (text.into(), SCHEDULE_BACKUPS.into()))
 }
 
+/// Warns if backups are not scheduled, or are paused, late or failing.
 fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let now = facts.time.now;
 

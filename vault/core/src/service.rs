@@ -241,6 +241,7 @@ impl ServiceSpec {
         if [self.update, self.rollback].iter().any(|rules| rules.failures_permille > PERMILLE) {
             return Err(SpecError::FailureRatio);
         }
+        // A job has no rolling updates, so it must leave their rules unset.
         if self.is_job() && [self.update, self.rollback] != [UpdateRules::default(); 2] {
             return Err(SpecError::JobRollout);
         }
@@ -328,9 +329,9 @@ impl ServiceSpec {
         }
     }
 
+    /// Checks that no duration exceeds the limit.
     fn validate_durations(&self) -> Result<(), SpecError> {
-        let health = self.task.health.as_ref();
-        let durations = [
+        let mut durations = vec![
             ("the stop grace period", self.task.stop.grace_ns),
             ("the restart delay", self.restart.delay_ns),
             ("the restart window", self.restart.window_ns),
@@ -338,14 +339,13 @@ impl ServiceSpec {
             ("the update monitor period", self.update.monitor_ns),
             ("the rollback delay", self.rollback.delay_ns),
             ("the rollback monitor period", self.rollback.monitor_ns),
-            ("the health check interval", health.map_or(0, |health| health.interval_ns)),
-            ("the health check timeout", health.map_or(0, |health| health.timeout_ns)),
-            ("the health check start period", health.map_or(0, |health| health.start_period_ns)),
-            (
-                "the health check start interval",
-                health.map_or(0, |health| health.start_interval_ns),
-            ),
         ];
+        if let Some(health) = &self.task.health {
+            durations.push(("the health check interval", health.interval_ns));
+            durations.push(("the health check timeout", health.timeout_ns));
+            durations.push(("the health check start period", health.start_period_ns));
+            durations.push(("the health check start interval", health.start_interval_ns));
+        }
 
         match durations.into_iter().find(|(_, ns)| *ns > SERVICE_TIME_NS_MAX) {
             Some((what, ns)) => Err(SpecError::TimeTooLong { what, secs: ns / 1_000_000_000 }),

@@ -92,12 +92,10 @@ fn parse_values<T, E: fmt::Display>(
     texts: &[String],
     parse: fn(&str) -> Result<T, E>,
 ) -> Result<Vec<T>, AccessRefusal> {
-    texts
-        .iter()
-        .map(|text| {
-            parse(text).map_err(|error| invalid(format!("invalid {flag} {text:?}: {error}")))
-        })
-        .collect()
+    let values = texts.iter().map(|text| {
+        parse(text).map_err(|error| invalid(format!("invalid {flag} {text:?}: {error}")))
+    });
+    values.collect()
 }
 
 impl KeySpec {
@@ -120,18 +118,15 @@ impl KeySpec {
             return Err(invalid("--uses must be at least 1"));
         }
 
-        Ok(Self {
-            profile: Profile::parse_name(profile)?,
-            service: match service {
-                "" => None,
-                name => {
-                    Some(ServiceName::parse(name).map_err(invalid)?.as_str().to_ascii_lowercase())
-                }
-            },
-            dns: parse_values("--dns", dns, DnsPattern::parse)?,
-            networks: parse_values("--ip", ip, Network::parse)?,
-            uses_max,
-        })
+        let profile = Profile::parse_name(profile)?;
+        let service = match service {
+            "" => None,
+            name => Some(ServiceName::parse(name).map_err(invalid)?.as_str().to_ascii_lowercase()),
+        };
+
+        let dns = parse_values("--dns", dns, DnsPattern::parse)?;
+        let networks = parse_values("--ip", ip, Network::parse)?;
+        Ok(Self { profile, service, dns, networks, uses_max })
     }
 
     /// Derives the service from the names if none was given. Permissions are checked afterward.

@@ -127,6 +127,7 @@ impl CheckTimers {
 
         let mut started = Vec::new();
         for DueCheck { key, instance, check, .. } in due {
+            // A check with a TTL has no probe.
             let Some(probe) = &check.probe else { continue };
 
             // Coffer may have started to use the port since the check was registered.
@@ -137,6 +138,7 @@ impl CheckTimers {
                 self.timer(key, check, now_ms).due_ms = now_ms.saturating_add(interval_ms);
                 self.running.insert(key, instance.owner.id);
 
+                // A timeout of 0 means that the check sets none.
                 let timeout_ms = match check.timeout_ms {
                     0 => TIMEOUT_MS_MAX,
                     requested => requested.min(TIMEOUT_MS_MAX),

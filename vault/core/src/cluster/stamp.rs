@@ -110,6 +110,7 @@ impl Stamper {
         let clocks = self.voters_clocks(local);
         let voters = self.other_voters.len().saturating_add(self.is_voter.into());
 
+        // The cluster's time never goes back, so it slows down while most clocks are behind it.
         let behind_count = clocks.partition_point(|clock| *clock < course);
         self.set_slowed(behind_count > voters / 2, ClockReading { wall: course, ..local });
 
@@ -129,10 +130,11 @@ impl Stamper {
             None => course,
         };
 
-        // After a restart, the length of the outage is unknown until enough clocks are.
+        // After a restart, the length of the outage is unknown until enough clocks are known.
         let is_unsure = reached.is_none() && !self.has_resumed;
         let now = if is_unsure { stamp.max(local.wall) } else { stamp };
 
+        // The other clocks outvote a local clock that is far off.
         let median = if reached.is_some() { median(clocks, stamp) } else { None };
         let outvoting = median.filter(|median| median.distance(local.wall) > CLOCK_WRONG_NS);
         let wall = outvoting.unwrap_or(local.wall);

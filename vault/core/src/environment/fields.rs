@@ -62,7 +62,8 @@ impl TaskSpec {
         self.environment.field_sources.contains_key(&grant.object) && grant.may_give_fields()
     }
 
-    /// Returns the variables that come from the value of such a grant.
+    /// Returns the variables that come from the fields of a grant's JSON `object`, along with the
+    /// fields that had to be left out.
     pub fn field_variables(
         &self,
         grant: &Grant,
@@ -100,6 +101,7 @@ impl TaskSpec {
                 continue;
             }
 
+            // Only the spec can permit a dangerous variable, never the author of the value.
             let is_allowed = environment.allowed.contains(&variable);
             if !is_allowed && is_dangerous(&variable) {
                 result.omissions.push(FieldOmission::Dangerous(variable));

@@ -61,6 +61,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
     warn_about_acme_keys(problems, warnings);
 }
 
+/// Warns if the workload CA is expiring or exposed, or if its rotation is stalled.
 fn warn_about_authority(problems: &CertificateProblems, warnings: &mut Vec<Warning>) {
     if let Some(left_secs) = problems.ca_left_secs {
         let status = match left_secs {

@@ -232,6 +232,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
     }
 }
 
+/// Warns about volumes that are misplaced, outdated or incomplete.
 fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if let Some(first) = problems.unplaced_volumes.first() {
         let list = truncated_list(&problems.unplaced_volumes, NAMES_SHOWN);

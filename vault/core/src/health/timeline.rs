@@ -75,16 +75,11 @@ impl Timeline {
         }
 
         for certificate in stored {
-            if permissions.may(Verb::See, certificate.class, &certificate.name) {
-                timeline.entries.push(TimelineEntry {
-                    needs_attention: now_secs > certificate.late_secs(),
-                    ..entry(
-                        "stored",
-                        &certificate.name,
-                        &certificate.object(),
-                        certificate.validity,
-                    )
-                });
+            let StoredCertificate { class, name, validity } = certificate;
+            if permissions.may(Verb::See, *class, name) {
+                let needs_attention = now_secs > certificate.late_secs();
+                let basic = entry("stored", name, &certificate.object(), *validity);
+                timeline.entries.push(TimelineEntry { needs_attention, ..basic });
             }
         }
 

@@ -116,11 +116,9 @@ impl TrustedManagers {
         }
 
         let electors: BTreeSet<NodeId> = self.electors.iter().map(|manager| manager.id).collect();
-        let from_electors: Vec<_> = statements
-            .iter()
-            .filter(|statement| electors.contains(&statement.from))
-            .cloned()
-            .collect();
+        let mut from_electors = statements.to_vec();
+        from_electors.retain(|statement| electors.contains(&statement.from));
+
         // If none of the electors responded, fall back to the responses of managers that were added
         // after the electors were last updated.
         let counted = if from_electors.is_empty() { statements } else { &from_electors };

@@ -53,6 +53,7 @@ pub struct JobProgress {
 impl JobProgress {
     /// Counts the outcomes of a job's slots.
     pub fn of(state: &State, job: &Service) -> Self {
+        // The key is a slot's number and, in a global job, its node.
         let mut slots: BTreeMap<(u64, Option<NodeId>), Vec<&Arc<Task>>> = BTreeMap::new();
         for task in state.tasks().of_service(job.id) {
             let node = job.spec.is_global().then_some(task.node);
@@ -60,7 +61,7 @@ impl JobProgress {
         }
 
         let mut progress = Self { desired: desired_tasks(state, job), ..Self::default() };
-        for ((_, global_node), mut tasks) in slots {
+        for ((number, global_node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));
             let stage = stage(job, &tasks);
             match stage {
@@ -76,9 +77,8 @@ impl JobProgress {
             let accepts_tasks =
                 eligibility(node, Some(&job.spec), state.clock()) == NodeEligibility::Accepts;
             let is_finished = matches!(stage, Stage::Completed | Stage::Failed);
-            let is_running = tasks
-                .iter()
-                .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
+            let slot = Slot { number, node: global_node, tasks };
+            let is_running = slot.retained_tasks().next().is_some();
             if !accepts_tasks && (is_running || is_finished) {
                 progress.desired = progress.desired.saturating_add(1);
             }

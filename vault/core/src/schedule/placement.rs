@@ -296,8 +296,8 @@ impl Planner<'_> {
                 *count = count.saturating_add(service_load.tasks_on(node.id));
             }
 
-            let least_loaded = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
-            let Some((least_loaded, _)) = least_loaded else { continue };
+            let minimum = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
+            let Some((least_loaded, _)) = minimum else { continue };
             candidates.retain(|node| !has_group(node) || preference.group(node) == least_loaded);
         }
 

@@ -155,6 +155,7 @@ impl<'a> Rollout<'a> {
                 self.schedule_wakeup(proven_at);
             }
         } else if has_failed_slot && spec.restart.retries_forever() {
+            // The failed slot's restart will try the new values.
             self.capacity = 0;
         }
     }

@@ -26,6 +26,7 @@ impl Planner<'_> {
                 // The next copy takes over the files, since the node was not told to remove them.
                 self.push(TaskChange::Orphan(copy.id));
             } else if missing.contains(&copy.node) {
+                // The node already has its copy.
                 missing.remove(&copy.node);
             } else if state.is_displaced(copy) {
                 self.set_desired_state(copy, TaskState::Shutdown);

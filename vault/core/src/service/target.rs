@@ -69,12 +69,12 @@ impl TaskSpec {
         }
 
         // No file may be where another one needs a directory.
-        for (path, inside) in &by_path {
+        for (path, inner) in &by_path {
             let mut parents = path.match_indices('/').filter_map(|(index, _)| path.get(..index));
-            if let Some((path, file)) = parents.find_map(|dir| by_path.get_key_value(dir)) {
-                let file = file.name.clone();
-                let inside = inside.name.clone();
-                return Err(TargetPathError::FileAndDirectory { path: path.clone(), file, inside });
+            if let Some((dir, outer)) = parents.find_map(|dir| by_path.get_key_value(dir)) {
+                let file = outer.name.clone();
+                let inside = inner.name.clone();
+                return Err(TargetPathError::FileAndDirectory { path: dir.clone(), file, inside });
             }
         }
 

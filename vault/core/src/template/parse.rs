@@ -297,7 +297,7 @@ fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), 
         Kind::Function(function) => Base::Function(*function),
         Kind::Open => {
             let (inner, after) = parse_commands(rest, depth.saturating_add(1))?;
-            // The commands end only at a closing parenthesis, or if that is missing.
+            // Skip the closing parenthesis. If no tokens remain, it is missing.
             rest = after.get(1..).ok_or(Fault::Expression)?;
             Base::Commands(inner)
         }

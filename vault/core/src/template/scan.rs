@@ -157,6 +157,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Scans the next token of an action. Any space before it must have been consumed.
     fn scan_token(&mut self) -> Result<Kind, Fault> {
         let first = self.rest.first().copied().ok_or(Fault::Unclosed)?;
         if is_name_byte(first) && !first.is_ascii_digit() {

@@ -131,20 +131,13 @@ impl Authority {
         version: u64,
         changed_secs: u64,
     ) -> Result<Self, AccessRefusal> {
-        let mut cas: Vec<_> = new.root.iter().chain([&new.signer]).cloned().collect();
+        let cas: Vec<_> = new.root.iter().chain([&new.signer]).cloned().collect();
         let signer = new.signer.id;
-        let current = match current {
-            Some(current) if !new.is_immediate => current,
-            // There are no other CAs, or they must not be trusted any longer.
-            _ => {
-                return Ok(Self {
-                    cas,
-                    active: signer,
-                    phase: Phase::Stable,
-                    version,
-                    changed_secs,
-                });
-            }
+
+        // An immediate replacement drops all other CAs, as if there had never been any.
+        let kept = if new.is_immediate { None } else { current };
+        let Some(current) = kept else {
+            return Ok(Self { cas, active: signer, phase: Phase::Stable, version, changed_secs });
         };
 
         if current.cas.len() >= CAS_MAX {
@@ -154,7 +147,7 @@ impl Authority {
         }
 
         let mut next = Self { version, changed_secs, ..current.clone() };
-        next.cas.append(&mut cas);
+        next.cas.extend(cas);
         if new.root.is_none() {
             next.active = signer;
         } else if current.phase == Phase::Stable {

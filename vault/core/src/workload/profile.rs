@@ -63,11 +63,10 @@ impl ProfileSpec {
             return Err(invalid("a profile must allow some names: pass --dns or --ip"));
         }
 
+        // The added dots ensure that the placeholder matches only as a whole label.
+        let label = format!(".{SERVICE}.");
         let is_per_service = self.ip.is_empty()
-            && self
-                .dns
-                .iter()
-                .all(|pattern| format!(".{pattern}.").contains(&format!(".{SERVICE}.")))
+            && self.dns.iter().all(|pattern| format!(".{pattern}.").contains(&label))
             && ["", "service", "first-dns"].contains(&self.common_name.as_str());
         if self.name == DEFAULT_PROFILE && !is_per_service {
             return Err(invalid(format!(
