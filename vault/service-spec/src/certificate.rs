@@ -96,6 +96,7 @@ pub(crate) fn read(
     container.objects("Certificates")?.into_iter().map(from_json).collect()
 }
 
+/// Parses one entry of `Certificates`. An absent field gets its default.
 fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError> {
     json.reject_unknown_fields(FIELDS)?;
 

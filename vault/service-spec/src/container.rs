@@ -12,6 +12,7 @@ use coffer_core::service::{
 use coffer_proto::spec;
 use serde_json::{Map, Value, json};
 
+use crate::docker::parse_field;
 use crate::fields::{null_if_zero, omit_empty};
 use crate::message_error::{MessageError, decode_keyword};
 use crate::request_json::{JsonObject, RequestJsonError, invalid_request};
@@ -62,6 +63,7 @@ fn attachment_message(Attachment { network, aliases }: &Attachment) -> spec::Att
     spec::Attachment { network: network.clone(), aliases: aliases.clone() }
 }
 
+/// Converts a message back to container options.
 pub(super) fn from_message(
     message: spec::ContainerOptions,
 ) -> Result<ContainerOptions, MessageError> {
@@ -371,6 +373,7 @@ fn read_ports(
     endpoint.objects("Ports")?.into_iter().map(|port| read_port(port, warnings)).collect()
 }
 
+/// Parses one published port, and warns about the settings that have no effect here.
 fn read_port(port: JsonObject<'_>, warnings: &mut Vec<String>) -> Result<Port, RequestJsonError> {
     let fields = ["Name", "Protocol", "TargetPort", "PublishedPort", "PublishMode"];
     port.reject_unknown_fields(&fields)?;
@@ -394,13 +397,10 @@ fn read_port(port: JsonObject<'_>, warnings: &mut Vec<String>) -> Result<Port, R
         ));
     }
 
-    let protocol = match port.text("Protocol")?.as_str() {
-        "" => Protocol::Tcp,
-        word => {
-            Protocol::parse_word(word).ok_or_else(|| invalid_request("invalid port protocol"))?
-        }
-    };
-    Ok(Port { protocol, target, published, is_mesh })
+    let protocol = parse_field(port, "Protocol", |word| {
+        Protocol::parse_word(word).ok_or("invalid port protocol")
+    })?;
+    Ok(Port { protocol: protocol.unwrap_or(Protocol::Tcp), target, published, is_mesh })
 }
 
 fn read_port_number(port: JsonObject<'_>, name: &str) -> Result<u16, RequestJsonError> {
@@ -408,6 +408,7 @@ fn read_port_number(port: JsonObject<'_>, name: &str) -> Result<u16, RequestJson
     u16::try_from(number).map_err(|_| invalid_request(format!("invalid {name}")))
 }
 
+/// Parses one mount. It may have only the options that belong to its type.
 fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
     // `Consistency` only has an effect on other operating systems.
     const COMMON: &[&str] = &["Type", "Target", "ReadOnly", "Consistency"];

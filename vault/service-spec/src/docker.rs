@@ -353,6 +353,7 @@ struct Scale {
     max_concurrent: u64,
 }
 
+/// Parses a service's `Mode`. The default is a replicated service with one replica.
 fn read_mode(json: JsonObject<'_>) -> Result<Scale, RequestJsonError> {
     const MODES: [&str; 4] = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
     json.reject_unknown_fields(&MODES)?;
@@ -411,7 +412,8 @@ pub(crate) fn parse_field<T, E: std::fmt::Display>(
     if text.is_empty() { Ok(None) } else { parse(&text).map(Some).map_err(invalid_request) }
 }
 
-/// Parses a task spec, except for the image and command.
+/// Parses a task spec, except for the image and command. Settings that Docker's clients do not know
+/// keep their values from `before`.
 fn read_task(
     json: JsonObject<'_>,
     before: Option<&TaskSpec>,
@@ -496,6 +498,7 @@ fn read_grant(
     class: Class,
     before: &[&Grant],
 ) -> Result<Grant, RequestJsonError> {
+    // The keys are named after the class, as in `SecretID` and `ConfigID`.
     let prefix = if class.is_secret() { "Secret" } else { "Config" };
     let [id_key, name_key, version_key, env_key, field_key] =
         ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{prefix}{part}"));
@@ -511,21 +514,20 @@ fn read_grant(
         mode: mode.map_err(|_| invalid_request("invalid file mode"))?,
         version: &version,
     };
-    let grant = Grant::parse(class, (&json.text(&id_key)?, &json.text(&name_key)?), options)
+    let mut grant = Grant::parse(class, (&json.text(&id_key)?, &json.text(&name_key)?), options)
         .map_err(invalid_request)?;
+    grant.field = parse_field(json, &field_key, FieldName::parse)?;
+    grant.variable = parse_field(json, &env_key, VariableName::parse)?;
 
-    // A client that changes only a file's owner or mode must not widen it to the whole object.
-    let same_file = before
-        .iter()
-        .find(|existing| existing.object == grant.object && existing.target == grant.target);
-    let field = parse_field(json, &field_key, FieldName::parse)?;
-    let grant = Grant {
-        variable: parse_field(json, &env_key, VariableName::parse)?,
-        field: field.or_else(|| same_file?.field.clone()),
-        purpose: same_file.map_or(grant.purpose, |file| file.purpose),
-        is_delivery_only: same_file.is_some_and(|file| file.is_delivery_only),
-        ..grant
-    };
+    // A client that changes only a file's owner or mode must not widen it to the whole object, so
+    // the file keeps the restrictions that it had.
+    let same_file =
+        before.iter().find(|old| old.object == grant.object && old.target == grant.target);
+    if let Some(old) = same_file {
+        grant.field = grant.field.or_else(|| old.field.clone());
+        grant.purpose = old.purpose;
+        grant.is_delivery_only = old.is_delivery_only;
+    }
 
     let unchanged = before.iter().find(|existing| is_echo(&grant, existing, !version.is_empty()));
     Ok(unchanged.map_or(grant, |&existing| existing.clone()))
@@ -546,14 +548,13 @@ fn is_echo(sent: &Grant, existing: &Grant, has_version: bool) -> bool {
 
 fn read_restart(json: JsonObject<'_>) -> Result<RestartPolicy, RequestJsonError> {
     let default = RestartPolicy::default();
-    let condition = match json.text("Condition")?.as_str() {
-        "" => default.condition,
-        word => RestartCondition::parse_word(word)
-            .ok_or_else(|| RequestJsonError::Bad(format!("invalid RestartCondition: {word:?}")))?,
-    };
+    let condition = parse_field(json, "Condition", |word| {
+        RestartCondition::parse_word(word)
+            .ok_or_else(|| format!("invalid RestartCondition: {word:?}"))
+    })?;
     let attempts = json.number("MaxAttempts")?.unwrap_or(0);
     Ok(RestartPolicy {
-        condition,
+        condition: condition.unwrap_or(default.condition),
         delay_ns: json.number("Delay")?.unwrap_or(default.delay_ns),
         attempts_max: saturate(attempts),
         window_ns: json.number("Window")?.unwrap_or(0),
@@ -579,6 +580,7 @@ fn read_placement(json: JsonObject<'_>) -> Result<Placement, RequestJsonError> {
     Ok(Placement { max_per_node: json.number("MaxReplicas")?.unwrap_or(0), ..placement })
 }
 
+/// Parses the `UpdateConfig` or the `RollbackConfig` of a service, whichever `name` selects.
 fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, RequestJsonError> {
     let default = UpdateRules::default();
     if !json.has(name) {
@@ -586,18 +588,13 @@ fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, R
     }
 
     let json = json.object(name)?;
-    let on_failure = match json.text("FailureAction")?.as_str() {
-        "" => default.on_failure,
-        word => FailureAction::parse_word(word).ok_or_else(|| {
-            RequestJsonError::Bad(format!("unrecognized update failure action {word}"))
-        })?,
-    };
-    let order = match json.text("Order")?.as_str() {
-        "" => default.order,
-        word => Order::parse_word(word)
-            .ok_or_else(|| RequestJsonError::Bad(format!("invalid order: {word}")))?,
-    };
-
+    let on_failure = parse_field(json, "FailureAction", |word| {
+        FailureAction::parse_word(word)
+            .ok_or_else(|| format!("unrecognized update failure action {word}"))
+    })?;
+    let order = parse_field(json, "Order", |word| {
+        Order::parse_word(word).ok_or_else(|| format!("invalid order: {word}"))
+    })?;
     let permille = to_permille(json.fraction("MaxFailureRatio")?);
 
     Ok(UpdateRules {
@@ -607,8 +604,8 @@ fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, R
         failures_permille: permille.ok_or_else(|| {
             invalid_request("update-maxfailureratio cannot be less than 0 or bigger than 1")
         })?,
-        on_failure,
-        order,
+        on_failure: on_failure.unwrap_or(default.on_failure),
+        order: order.unwrap_or(default.order),
     })
 }
 

@@ -64,6 +64,7 @@ fn parse_each<T, E, C: FromIterator<T>>(
     texts.iter().map(|text| parse(text)).collect()
 }
 
+/// Converts a spec to a message, which holds the service's fields and its task's side by side.
 pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
     let placement = &spec.placement;
     let platforms = placement.platforms.iter().cloned();
@@ -94,15 +95,14 @@ pub fn decode_spec(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError>
     let platforms = spec.platforms.iter().cloned();
     let platforms =
         platforms.map(|spec::Platform { os, architecture }| Platform { os, architecture });
+    let mode =
+        if spec.is_volume { Mode::Volume } else { Mode::from_flags(spec.is_global, spec.is_job) };
+
     Ok(ServiceSpec {
         name: ServiceName::parse(&spec.name)?,
         labels: Labels::parse(spec.labels.clone())?,
         replicas: spec.replicas,
-        mode: if spec.is_volume {
-            Mode::Volume
-        } else {
-            Mode::from_flags(spec.is_global, spec.is_job)
-        },
+        mode,
         max_concurrent: spec.max_concurrent,
         placement: Placement {
             max_per_node: spec.max_per_node,
@@ -162,6 +162,7 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
     }
 }
 
+/// Decodes the task fields of a service spec message, and ignores the others.
 pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
     let grants = spec.grants.into_iter().map(decode_grant);
     let certificates = spec.certificates.into_iter().map(certificate::from_message);
