@@ -102,16 +102,8 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
         SharedCommand::Rm { purge, yes, force, references } if class.is_secret() => {
-            // Folders, and secrets in followed folders, are removed as one change.
-            let is_removed = Box::pin(folder::remove(host, &references, purge, yes, force)).await?;
-            if purge {
-                return trash::purge(host, &references).await;
-            }
-            if !is_removed {
-                change::remove(host, class, &references).await?;
-            }
-            trash::explain_recovery(host, &references).await;
-            Ok(())
+            let options = folder::RemoveOptions { purge, yes, force };
+            Box::pin(folder::remove(host, &references, options)).await
         }
         SharedCommand::Rm { references, .. } => change::remove(host, class, &references).await,
         SharedCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,

@@ -69,6 +69,7 @@ fn parse_target(text: &str) -> Result<(String, String), SecretError> {
 }
 
 /// Atomically rolls back each object, by aborting its canary or activating its previous version.
+/// `to` holds the versions that the user named with `--to`, if any.
 pub(super) async fn roll_back(
     host: &Host,
     class: Class,

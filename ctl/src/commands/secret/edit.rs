@@ -77,6 +77,7 @@ async fn edit_config(host: &Host, reference: &str) -> Result<(), Failure> {
         return Ok(out::text(rotate::format_result(name.as_str(), rotate::UNCHANGED))?);
     }
 
+    // From here on, every error must keep the file and say where it is.
     let stored = async {
         editor_result?;
         let value = Plaintext::from_bytes(class, "the editor", Zeroizing::new(text))?;

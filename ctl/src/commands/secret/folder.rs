@@ -9,7 +9,7 @@ use coffer_core::secret::Class;
 use coffer_proto::v1;
 
 use super::batch::{ABSENT, Batch};
-use super::confirm;
+use super::{change, confirm, trash};
 use crate::args::DiffArgs;
 use crate::args::folders::ChangeWaitArgs;
 use crate::client::{Client, Labels, ReadSecret, print_notices};
@@ -25,6 +25,14 @@ const DIFF_COLUMNS: &[Column] = &[
     shown("First", "FIRST").hide_if_empty(),
     shown("Second", "SECOND").hide_if_empty(),
 ];
+
+/// The flags of `secret rm`.
+#[derive(Clone, Copy)]
+pub(super) struct RemoveOptions {
+    pub(super) purge: bool,
+    pub(super) yes: bool,
+    pub(super) force: bool,
+}
 
 /// Lists the secrets under a prefix, by their full names.
 pub(crate) async fn list_prefix(
@@ -123,29 +131,49 @@ fn value_cell(value: &[u8]) -> String {
         .map_or_else(|_| "(binary)".to_owned(), |text| text.escape_debug().to_string())
 }
 
-/// Removes folders, and secrets from followed folders, as one change. Returns `false` if the caller
-/// has yet to remove the secrets.
+/// Runs `secret rm`. A folder is removed as one change, and so are secrets that programs follow.
 pub(super) async fn remove(
     host: &Host,
     references: &[String],
-    purge: bool,
-    yes: bool,
-    force: bool,
-) -> Result<bool, Failure> {
+    RemoveOptions { purge, yes, force }: RemoveOptions,
+) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
+
     if let Some(folder) = references.iter().find_map(|text| Folder::parse(text).ok()) {
         if purge || references.len() > 1 {
             return Err(Failure::new("remove a folder on its own, and without --purge"));
         }
-
         let batch = removal_of(&client, &folder).await?.forced_if(force);
         batch.preview(&client).await?;
         confirm::proceed(host, yes, "this removes a whole folder")?;
         batch.apply(&client, None).await?;
-        return Ok(true);
+    } else if let Some(batch) = removal_if_followed(&client, references).await? {
+        let batch = batch.forced_if(force);
+        print_notices(&batch.send(&client, true).await?);
+        confirm::proceed(host, yes || force, "this takes secrets from running programs")?;
+
+        // A batch cannot purge, so in that case it served only to warn the user.
+        if purge {
+            return trash::purge(host, references).await;
+        }
+        batch.send(&client, false).await?;
+        references.iter().try_for_each(out::line)?;
+    } else if purge {
+        return trash::purge(host, references).await;
+    } else {
+        change::remove(host, Class::Secret, references).await?;
     }
 
-    let mut batch = Batch::new("").forced_if(force);
+    trash::explain_recovery(host, references).await;
+    Ok(())
+}
+
+/// Returns the batch that removes these secrets, or `None` if none is in a followed folder.
+async fn removal_if_followed(
+    client: &Client,
+    references: &[String],
+) -> Result<Option<Batch>, Failure> {
+    let mut batch = Batch::new("");
     let mut is_followed = false;
     let mut first_error = None;
     for reference in references {
@@ -158,24 +186,12 @@ pub(super) async fn remove(
         }
     }
 
-    // The caller removes other secrets one by one, and reports each error itself.
-    if !is_followed {
-        return Ok(false);
+    match first_error {
+        // Other secrets are removed one by one, and each of them then reports its own error.
+        _ if !is_followed => Ok(None),
+        Some(error) => Err(error.into()),
+        None => Ok(Some(batch)),
     }
-    if let Some(error) = first_error {
-        return Err(error.into());
-    }
-
-    print_notices(&batch.send(&client, true).await?);
-    confirm::proceed(host, yes || force, "this takes secrets from running programs")?;
-
-    // A batch cannot purge, so in that case it served only to warn the user.
-    if purge {
-        return Ok(false);
-    }
-    batch.send(&client, false).await?;
-    references.iter().try_for_each(out::line)?;
-    Ok(true)
 }
 
 /// Returns the batch that removes every secret of a folder.

@@ -52,6 +52,7 @@ fn json_object(class: Class, secret: &v1::Secret) -> Value {
     object
 }
 
+/// Formats a secret or config for `inspect --pretty`.
 fn pretty_text(class: Class, secret: &v1::Secret) -> String {
     let labels = secret.spec().labels.iter().map(|(key, value)| {
         out::printable(&if value.is_empty() { key.clone() } else { format!("{key}={value}") })

@@ -85,9 +85,8 @@ async fn follow(
 ) -> Result<(), Failure> {
     if args.wait.is_none() {
         let command = format!("coffer secret inspect --pretty {}", quoted(name));
-        return Ok(out::line(format!(
-            "{name}: a round is in progress; follow it with: {command}"
-        ))?);
+        let text = format!("{name}: a round is in progress; follow it with: {command}");
+        return Ok(out::line(text)?);
     }
 
     let start = Instant::now();

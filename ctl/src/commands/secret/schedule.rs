@@ -153,8 +153,10 @@ pub(super) fn json(status: &RotationStatus) -> Value {
 
 /// Formats a schedule for `inspect --pretty`, leaving out the rows that have no value.
 pub(super) fn pretty(status: &RotationStatus) -> String {
-    let has_job = !status.job.is_empty();
-    let last_rotation = time_or_blank(status.last_at);
+    let job_timeout =
+        if status.job.is_empty() { String::new() } else { format_duration(status.timeout_secs) };
+    let last_rotation =
+        if status.last_at == 0 { "never".to_owned() } else { time_or_blank(status.last_at) };
     let next_rotation = if status.is_paused {
         "paused".to_owned()
     } else if status.step() == RoundStep::Idle && !status.problem.is_empty() {
@@ -162,20 +164,18 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
     } else {
         time_or_blank(status.next_at)
     };
+    // Do not print the same text in two rows.
     let waits_for = if status.waits_for == status.problem { "" } else { &status.waits_for };
 
     let rows = [
         ("Every:", format_duration(status.every_secs)),
         ("Job:", status.job.clone()),
-        (
-            "Job timeout:",
-            if has_job { format_duration(status.timeout_secs) } else { String::new() },
-        ),
+        ("Job timeout:", job_timeout),
         ("Users:", status.users.clone()),
         ("Canary tasks:", count_or_blank(status.canary)),
         ("Length:", count_or_blank(status.length)),
         ("Author:", status.author.clone()),
-        ("Last rotation:", if status.last_at == 0 { "never".to_owned() } else { last_rotation }),
+        ("Last rotation:", last_rotation),
         ("Next rotation:", next_rotation),
         ("Step:", status.step().to_string()),
         ("Failed attempts:", count_or_blank(status.failures)),

@@ -18,6 +18,7 @@ use crate::out;
 
 const EFFECT: &str = "this changes who has access";
 
+/// Moves or copies a secret or a folder. Asks first if that changes who has access.
 pub(crate) async fn run(
     host: &Host,
     transfer: Transfer,

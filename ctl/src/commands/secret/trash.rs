@@ -89,6 +89,7 @@ pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Fail
     .await
 }
 
+/// Restores one version of each secret, all secrets under a prefix or folder, or the named secrets.
 pub(crate) async fn undelete(
     host: &Host,
     prefix: Option<String>,
@@ -103,13 +104,10 @@ pub(crate) async fn undelete(
         return Ok(());
     }
 
-    if let Some(prefix) = prefix {
-        return undelete_prefix(&client, &prefix).await;
-    }
-    if let [folder] = references
-        && folder.ends_with('/')
-    {
-        return undelete_prefix(&client, folder).await;
+    match (prefix, references) {
+        (Some(prefix), _) => return undelete_prefix(&client, &prefix).await,
+        (None, [folder]) if folder.ends_with('/') => return undelete_prefix(&client, folder).await,
+        (None, _) => {}
     }
 
     for_each::run_and_print(references, async |reference| {

@@ -149,6 +149,7 @@ async fn watch(
                 poller.pause(name, &text).await.ok_or(on_timeout)?;
             }
             Progress::Done { stale_holders } => {
+                // Holders can still fail or open the file, so keep watching for a moment.
                 let done_for = done_since.get_or_insert_with(Instant::now).elapsed();
                 if goal.holders.is_none() || done_for >= settle_time(&secret, was_failing) {
                     // The rotation has succeeded, even if this cannot be printed.
@@ -274,12 +275,11 @@ fn check_canary(class: Class, secret: &v1::Secret, version: u32) -> Result<Progr
             let text = format!(
                 "watching the canary of v{version} (in use by {count} so far); Ctrl-C does not stop the canary"
             );
-            Ok(Progress::Waiting {
-                text,
-                on_timeout: WaitError::CanaryRuns { class, name, version },
-            })
+            let on_timeout = WaitError::CanaryRuns { class, name, version };
+            Ok(Progress::Waiting { text, on_timeout })
         }
         CanaryState::Untested => Err(WaitError::Untested { class, name, version }),
+        // The version became current, so another one has replaced it since.
         CanaryState::Passed => Err(WaitError::Replaced { name, version, current }),
         _ => Err(WaitError::Canary { name, outcome: holders::canary_text(canary), current }),
     }

@@ -46,7 +46,7 @@ pub(crate) async fn edit(
         if !is_interactive {
             return Err(failure);
         }
-        // The edits would be lost with the draft.
+        // Offer to correct the file, because the edits would be lost with the draft.
         let failure = failure.print();
         if !confirm::is_confirmed(host, "Edit again?") {
             return Err(failure);

@@ -28,6 +28,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
         }
         result => result?,
     };
+    // The editor may stay open for long, so `store` makes a new connection.
     drop(client);
 
     if before.is_object {
@@ -38,6 +39,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let draft = Draft::create(&memory_dir, before.name.last_segment(), before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::read_or_prompt(Class::Secret, name, Some(&draft.file))?;
+    // Delete the plaintext file as soon as it has been read.
     drop(draft);
 
     // Editors add a trailing newline, which would change a password. Remove it unless the original
