@@ -36,6 +36,7 @@ const COLUMNS: &[Column] = &[
     hidden("ClosedAt", "CLOSED AT"),
 ];
 
+/// Runs a `coffer exposure` subcommand, or shows a report if there is none.
 pub(crate) async fn run(host: &Host, args: ExposureArgs) -> Result<(), Failure> {
     let Some(command) = args.command else { return show(host, args).await };
 

@@ -149,6 +149,7 @@ fn keys_cell(listed: &ListedIssuer) -> String {
     }
 }
 
+/// Builds an issuer's row. The cells about a client are empty unless people log in through it.
 fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
     let issuer = Issuer::parse(&listed.issuer)?;
     let client = issuer.client.as_ref();

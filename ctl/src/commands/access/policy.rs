@@ -108,9 +108,8 @@ fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failu
     let sources = || [policy].into_iter().chain(tests);
     let total: usize = sources().map(|source| source.file.test_count()).sum();
     if total == 0 {
-        return Err(Failure::new(
-            "there is nothing to test. Add lines such as: can alice read secret/shop-db",
-        ));
+        let text = "there is nothing to test. Add lines such as: can alice read secret/shop-db";
+        return Err(Failure::new(text));
     }
     let failures: Vec<_> = sources().flat_map(|source| source.run_tests_against(policy)).collect();
     failures.iter().try_for_each(out::progress)?;

@@ -145,26 +145,26 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let AddedLogin { response, permissions } = add(host, &args.program, until, method).await?;
 
     let client = Client::connect(host).await?;
-    for listed in client.call(api::access::LIST_ISSUERS, ListIssuersRequest {}).await?.issuers {
-        let Ok(issuer) = Issuer::parse(&listed.issuer) else { continue };
-        if issuer.name != *login.issuer() {
-            continue;
-        }
+    let issuers = client.call(api::access::LIST_ISSUERS, ListIssuersRequest {}).await?.issuers;
+    let Some(listed) = issuers.iter().find(|listed| {
+        Issuer::parse(&listed.issuer).is_ok_and(|issuer| issuer.name == *login.issuer())
+    }) else {
+        return Err(Failure::new("the login was added, but its issuer has just been removed"));
+    };
+    let issuer = Issuer::parse(&listed.issuer)?;
 
-        // Say how the issuer is verified, because another admin may have added it under a
-        // well-known name but with custom keys or a custom CA.
-        let trust_note = match issuer.ca {
-            _ if listed.has_static_keys => ", with keys supplied by an admin",
-            Some(_) => ", with a CA supplied by an admin",
-            None => "",
-        };
-        let job = job_instructions(&response, issuer.kind, &login, &args.program);
-        return Ok(out::line(format_args!(
-            "{} logs in with: {login}\nThe issuer is {}{trust_note}.\n{permissions}\n\n{job}",
-            args.program.name, issuer.url
-        ))?);
-    }
-    Err(Failure::new("the login was added, but its issuer has just been removed"))
+    // Say how the issuer is verified, because another admin may have added it under a well-known
+    // name but with custom keys or a custom CA.
+    let trust_note = match issuer.ca {
+        _ if listed.has_static_keys => ", with keys supplied by an admin",
+        Some(_) => ", with a CA supplied by an admin",
+        None => "",
+    };
+    let job = job_instructions(&response, issuer.kind, &login, &args.program);
+    Ok(out::line(format_args!(
+        "{} logs in with: {login}\nThe issuer is {}{trust_note}.\n{permissions}\n\n{job}",
+        args.program.name, issuer.url
+    ))?)
 }
 
 /// Returns a command that a program could run with its new role.
@@ -238,10 +238,11 @@ async fn find_token(
 
     let now = client.who_am_i().await?.now;
     let until = args.end.resolve(now);
+    let is_relative = args.end.is_relative();
     let valid = identity.tokens.iter().filter(|token| token.until > now);
     Ok(Existing::closest(valid.map(|token| {
-        // Any shorter time may be what is left of the requested lifetime.
-        let is_relative = args.end.is_relative();
+        // Pair each flag with whether the token agrees with it. For `--for`, any shorter time may
+        // be what is left of the requested lifetime.
         let settings = vec![
             ("--role or --names", has_role),
             ("--from", is_same_set(&token.from, &from)),
@@ -264,6 +265,8 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
     };
     let from = args.from.iter().map(ToString::to_string).collect();
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
+
+    // The token has its own expiry, so its role needs none.
     let AddedLogin { response: added, permissions } = add(host, &args.program, 0, method).await?;
 
     let secret = Zeroizing::new(added.token_secret);

@@ -27,6 +27,7 @@ pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Fa
     Ok(out::line(format.render(&fields, || format_caller(&caller, context))?)?)
 }
 
+/// Describes the caller's identity, login and permissions, with one labeled line for each.
 fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
     let identity = match caller.identity.as_str() {
         "" if caller.is_root => "root".to_owned(),
@@ -136,18 +137,15 @@ fn explanation(
     identity: &str,
 ) -> String {
     if response.allowed {
-        return match &response.binding {
-            Some(binding) => {
-                format!("{} is {}.", binding.identity, display::format_binding(binding))
-            }
-            None => "Root on a manager always has full access.".to_owned(),
+        let Some(binding) = &response.binding else {
+            return "Root on a manager always has full access.".to_owned();
         };
+        return format!("{} is {}.", binding.identity, display::format_binding(binding));
     }
 
     let Some(smallest_role) = response.roles.first() else {
-        return format!(
-            "No role has the '{verb}' permission on {kind}; see 'coffer access roles'."
-        );
+        let permission = format!("the '{verb}' permission on {kind}");
+        return format!("No role has {permission}; see 'coffer access roles'.");
     };
 
     // Any binding is enough to see what has no name, such as a node. Other verbs need one on '*'.

@@ -122,6 +122,7 @@ impl Summary {
             return;
         }
 
+        // The outcome is a gRPC status code, so 0 means success.
         let access = match record.call.rsplit('/').next() {
             _ if record.outcome != 0 => "refused",
             Some("CreateService" | "UpdateService") => "granted",
@@ -136,6 +137,7 @@ impl Summary {
             reader = format!("{reader} to service/{name}");
         }
 
+        // Bound the memory that a log with very many readers takes.
         let mut key = Key { reader, node, version, access };
         if self.lines.len() >= LINES_MAX && !self.lines.contains_key(&key) {
             key = Key { reader: "(others)".to_owned(), node: "-".to_owned(), ..key };

@@ -29,6 +29,7 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     target.write(identity.to_string().expose_secret().as_bytes())?;
     target.write(b"\n")?;
 
+    // Standard output may hold the private key, and the public key must then stay out of it.
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
     if is_stdout {

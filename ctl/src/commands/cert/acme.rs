@@ -44,6 +44,7 @@ struct NewAcmeKey<'a> {
     hmac_key: &'a str,
 }
 
+/// Runs a `coffer cert acme` subcommand.
 pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     match command {

@@ -73,17 +73,16 @@ pub(super) async fn run(host: &Host, args: AuthorityArgs) -> Result<(), Failure>
     }
 }
 
+/// Replaces the signing CA, or takes a step of a root rotation and follows its progress.
 async fn rotate(host: &Host, client: &Client, args: &RotateAuthorityArgs) -> Result<(), Failure> {
-    // Each flag selects a step. Without one, only the signing CA is replaced.
-    let steps = [
-        (args.root, CertRotation::Root),
-        (args.compromised, CertRotation::Compromised),
-        (args.proceed, CertRotation::Continue),
-        (args.finish, CertRotation::Finish),
-        (args.abort, CertRotation::Abort),
-    ];
-    let step = steps.into_iter().find_map(|(is_set, step)| is_set.then_some(step));
-    let step = step.unwrap_or(CertRotation::Signer);
+    let step = match args {
+        RotateAuthorityArgs { root: true, .. } => CertRotation::Root,
+        RotateAuthorityArgs { compromised: true, .. } => CertRotation::Compromised,
+        RotateAuthorityArgs { proceed: true, .. } => CertRotation::Continue,
+        RotateAuthorityArgs { finish: true, .. } => CertRotation::Finish,
+        RotateAuthorityArgs { abort: true, .. } => CertRotation::Abort,
+        _ => CertRotation::Signer,
+    };
 
     if (args.compromised || args.finish) && !args.yes {
         out::error_line(

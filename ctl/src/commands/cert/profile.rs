@@ -74,6 +74,7 @@ impl From<CertProfile> for ProfileDetails {
     }
 }
 
+/// Runs a `coffer cert profile` subcommand.
 pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     match command {

@@ -99,6 +99,8 @@ pub(super) async fn inspect(
     exit::combine_errors(errors)
 }
 
+/// Revokes certificates by serial number. On a terminal, it first shows them and asks, unless `yes`
+/// is set.
 pub(super) async fn revoke(
     host: &Host,
     reason: &str,

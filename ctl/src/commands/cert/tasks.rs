@@ -45,6 +45,8 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 })]
 struct NotSwitched(TaskCert);
 
+/// Lists the certificates of a service's tasks. A table is followed by the reasons for their
+/// states.
 pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<(), Failure> {
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
     let TaskCertsResponse { mut certs, omitted } =
@@ -84,6 +86,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
         return Ok(out::progress(service)?);
     }
 
+    // The name may be a volume's. If it is neither, report the error about the service.
     let inspected = client.inspect_service(service).await;
     let is_volume = inspected.is_err() && client.inspect_volume(service).await.is_ok();
     // The grants matter only for their signals and commands, which a volume does not have.
@@ -163,6 +166,8 @@ async fn wait(
         let certs = &response.certs;
         let is_settled = |cert: &&TaskCert| has_switched(cert, grants) || has_failed(cert, before);
         let settled = certs.iter().filter(is_settled).count();
+
+        // The timeout runs from the last progress, so that a large service has time to finish.
         if settled > max_settled {
             max_settled = settled;
             progressed_at = Instant::now();
@@ -170,6 +175,7 @@ async fn wait(
         if settled == certs.len() || progressed_at.elapsed() >= STALL_TIMEOUT {
             return Ok(response);
         }
+
         if progress.is_on_terminal() {
             progress.show(&format!("renewing: {settled} of {}", certs.len()))?;
         }

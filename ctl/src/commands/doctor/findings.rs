@@ -215,6 +215,7 @@ pub(super) fn file_system(kind: Option<&str>) -> Finding {
     }
 }
 
+/// Grades the state directory's disk by how long its flushes take.
 pub(super) fn flush(latency: Result<FlushLatency, ProbeError>) -> Finding {
     let check = "flush";
     let FlushLatency { median, longest } = match latency {
@@ -240,6 +241,7 @@ pub(super) fn flush(latency: Result<FlushLatency, ProbeError>) -> Finding {
     }
 }
 
+/// Grades the node's listen address by what is using it, if anything.
 pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
     let check = "node port";
     match port {
@@ -247,6 +249,7 @@ pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
         PortStatus::Daemon(pid) => {
             Finding::fine(check, format!("{addr} belongs to cofferd (process {pid})"))
         }
+        // Swarm has the same default port, and the daemon avoids it by itself.
         PortStatus::OtherProcess(_, name)
             if name == "dockerd" && addr.to_string() == "0.0.0.0:2377" =>
         {

@@ -31,6 +31,18 @@ const COLUMNS: &[Column] = &[
 ];
 const DETAIL_INDENT: &str = "               ";
 
+type ItemFilter = fn(&&Item) -> bool;
+
+/// The sections of a summary: what each says about the subject, and which items it lists.
+const SUMMARY_SECTIONS: [(&str, ItemFilter); 4] = [
+    ("is known to have read these secrets", |item| !item.read_versions.is_empty()),
+    ("could have obtained these secrets", |item| {
+        !item.versions.is_empty() && item.read_versions.is_empty()
+    }),
+    ("had access to these parts of the cluster", |item| item.kind() == ItemKind::Key),
+    ("may have written these configs and variables", |item| item.kind() == ItemKind::Config),
+];
+
 /// The items that a report lists under one heading.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Group<'a> {
@@ -170,6 +182,7 @@ pub(super) fn page(report: &Report) -> Page {
     page
 }
 
+/// Says whom and which period a report covers, and the state of its case, if it has one.
 fn append_header(page: &mut Page, report: &Report) {
     let subject = format!("{} {}", report.subject, report.node_id);
     page.entry(Tone::Plain, "Subject: ", subject.trim_end());
@@ -381,19 +394,13 @@ pub(in crate::commands) async fn summarize(client: &Client, subject: &str) -> io
 
 /// Lists the names of what a subject had, and then what it left behind.
 fn append_summary(page: &mut Page, subject: &str, open: &[&Item]) {
-    let mut list = |text: &str, matches: fn(&&Item) -> bool| {
+    for (text, matches) in SUMMARY_SECTIONS {
         let names = names(open.iter().copied().filter(matches), NAMES_SHOWN);
         if !names.is_empty() {
             page.entry(Tone::Plain, "", &format!("{subject} {text}:"));
             page.entry(Tone::Plain, "  ", &names);
         }
-    };
-    list("is known to have read these secrets", |item| !item.read_versions.is_empty());
-    list("could have obtained these secrets", |item| {
-        !item.versions.is_empty() && item.read_versions.is_empty()
-    });
-    list("had access to these parts of the cluster", |item| item.kind() == ItemKind::Key);
-    list("may have written these configs and variables", |item| item.kind() == ItemKind::Config);
+    }
 
     let mut leftovers = open.to_vec();
     leftovers.retain(|item| matches!(item.kind(), ItemKind::Creation | ItemKind::Certificates));

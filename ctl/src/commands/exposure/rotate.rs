@@ -94,23 +94,28 @@ async fn follow(
 
             // The spinner must not draw over the question.
             drop(progress);
-            let question = "Go on without waiting? Programs with the old version may break.";
-            let is_forced = item.is_waiting
-                && io::stdin().is_terminal()
-                && confirm::is_confirmed(host, question);
+            client = offer_to_force(host, case, item).await?;
             progress = ProgressLine::on_stdout();
-
-            // Reconnect, since the connection may have closed during the prompt.
-            client = Client::connect(host).await?;
-            if is_forced {
-                let items = vec![item.name.clone()];
-                let request = ChangeCaseRequest { items, ..request(Change::Force, case) };
-                fail_if_refused(&change_items(&client, "Forced", request).await?)?;
-            }
         }
 
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Asks whether a round that waits for holders should go on without them, and forces it if so.
+/// Returns a new connection, since the old one may have closed during the prompt.
+async fn offer_to_force(host: &Host, case: &str, item: &Item) -> Result<Client, Failure> {
+    let question = "Go on without waiting? Programs with the old version may break.";
+    let is_forced =
+        item.is_waiting && io::stdin().is_terminal() && confirm::is_confirmed(host, question);
+
+    let client = Client::connect(host).await?;
+    if is_forced {
+        let items = vec![item.name.clone()];
+        let request = ChangeCaseRequest { items, ..request(Change::Force, case) };
+        fail_if_refused(&change_items(&client, "Forced", request).await?)?;
+    }
+    Ok(client)
 }
 
 /// Returns a round that has failed or has waited too long, and marks it as reported.

@@ -62,7 +62,8 @@ struct Change<'a> {
     new: &'a str,
 }
 
-/// Runs the import. `local` is this host's daemon, which may be a worker.
+/// Plans the import, shows the plan, and carries it out once the user agrees. Nothing is changed
+/// before that. `local` is this host's daemon, which may be a worker.
 pub(super) async fn import(
     host: &Host,
     local: &Host,
@@ -86,19 +87,7 @@ pub(super) async fn import(
     // The volume needs the values of earlier imports too.
     let earlier = project.references().map(env_file::path_of);
     let paths: BTreeSet<_> = earlier.chain(plan.moved().map(|entry| entry.path.as_str())).collect();
-
-    let (batch, report) = compare(&client, args, &plan, &paths).await?;
-    if !report.is_empty() {
-        report.print(&format)?;
-    }
-    for warning in warnings::list(&plan, folder) {
-        out::notice("warning: ", &warning);
-    }
-    if paths.is_empty() {
-        return Err(Failure::new(
-            "this app has no value that can move. If its passwords are in the Compose file itself, replace each with ${NAME}, and put NAME=value in .env",
-        ));
-    }
+    let batch = review(&client, args, &plan, &paths, &format).await?;
 
     let rewrite = Rewrite::new(&plan, &choices, volume.name(), args)?;
     if !batch.is_empty() {
@@ -118,6 +107,7 @@ pub(super) async fn import(
     }
 
     confirm::proceed(host, args.yes, "this rewrites the app's env files")?;
+    // Once a value has moved, the cluster has its only copy.
     if plan.moved().next().is_some() && !args.no_backup {
         require_backups(host, &client).await?;
     }
@@ -133,6 +123,7 @@ pub(super) async fn import(
     volume.apply(&client, &paths).await?;
     rewrite.apply(&project, &choices)?;
 
+    // In other formats, standard output holds only the report, for a script to parse.
     let text = next_steps(&plan, folder);
     if is_table {
         out::line(text)?;
@@ -140,6 +131,30 @@ pub(super) async fn import(
         out::error_line(text);
     }
     Ok(())
+}
+
+/// Prints what would happen to each value, followed by the warnings. Returns the change to the
+/// folder, or an error if the app would have no values in it.
+async fn review(
+    client: &Client,
+    args: &ImportComposeArgs,
+    plan: &Plan<'_>,
+    paths: &BTreeSet<&str>,
+    format: &Format,
+) -> Result<Batch, Failure> {
+    let (batch, report) = compare(client, args, plan, paths).await?;
+    if !report.is_empty() {
+        report.print(format)?;
+    }
+    for warning in warnings::list(plan, &args.prefix) {
+        out::notice("warning: ", &warning);
+    }
+    if paths.is_empty() {
+        return Err(Failure::new(
+            "this app has no value that can move. If its passwords are in the Compose file itself, replace each with ${NAME}, and put NAME=value in .env",
+        ));
+    }
+    Ok(batch)
 }
 
 async fn open_project(args: &ImportComposeArgs) -> Result<Project, Failure> {
@@ -210,12 +225,12 @@ async fn compare(
         let is_changed = batch.set(&entry.path, entry.content.text.as_bytes(), existing);
         let outcome = match existing {
             None => Outcome::New,
-            Some(_) if is_changed => Outcome::Differs,
+            Some(_) if is_changed => {
+                differing.push(entry.path.clone());
+                Outcome::Differs
+            }
             Some(_) => Outcome::Same,
         };
-        if outcome == Outcome::Differs {
-            differing.push(entry.path.clone());
-        }
         let detail = describe_users(&uses, &entry.reference);
         report.add_secret(source, format!("{folder}{}", entry.path), outcome.with(detail));
     }
@@ -437,6 +452,7 @@ impl Rewrite {
             return Ok(());
         }
 
+        // Undo in reverse order, so that the app also works after each of these steps.
         for change in changes.iter().rev() {
             match change.old {
                 Some(text) => env_file::write(change.path, text, change.metadata)?,

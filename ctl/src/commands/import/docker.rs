@@ -105,7 +105,8 @@ async fn read_all(
     for batch in secrets.chunks(MOUNTED_MAX) {
         let service = OneTimeService::new(engine, batch);
         // Only the wait may be interrupted. A request that is cut short could still create the
-        // service after its removal.
+        // service after its removal. The outer error ends the import once the service is gone,
+        // while the inner one fails only this batch.
         let values = match service.create(image, &node_id).await {
             Ok(()) => tokio::select! {
                 values = service.read() => Ok(values),

@@ -169,6 +169,7 @@ fn plan(
             }
         };
 
+        // Two different names can map to the same variable. `twin` is the earlier one.
         let twin = variable_for(name).and_then(|key| names_by_variable.insert(key, name));
         if let Err(reason) = validate(&path, content, twin) {
             errors.push(format!("{source}: {name}: {reason}"));
@@ -213,7 +214,8 @@ fn validate(path: &str, content: &Content, twin: Option<&String>) -> Result<(), 
     twin.map_or(Ok(()), |twin| Err(format!("{twin} sets the same variable")))
 }
 
-/// Adds a value to the batch, unless its name is in use and may not be rotated.
+/// Adds a value to the batch, unless its name is in use and may not be rotated. `existing` is
+/// `None` for a new name, and `Some(None)` for a name in use whose value was not read.
 fn add(
     batch: &mut Batch,
     args: &ImportArgs,

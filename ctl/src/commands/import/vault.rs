@@ -92,6 +92,7 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
 
         if path.is_empty() || path.ends_with('/') {
             match list(&source.server, &source.mount, &path).await {
+                // Push the names in reverse, so that they are visited in order.
                 Ok(names) => pending.extend(names.iter().rev().map(|name| format!("{path}{name}"))),
                 Err(error) => target.fail(path, error.to_string()),
             }

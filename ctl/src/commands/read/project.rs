@@ -72,6 +72,7 @@ pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
         )));
     }
     out::error_line(format_args!("{request}."));
+    // This is a terminal, so the explanation for scripts is never shown.
     confirm::proceed(host, false, "")?;
 
     private_file::create_dir(&approvals)?;

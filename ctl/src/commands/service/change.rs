@@ -30,16 +30,9 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     reject_global_replicas(mode.is_global(), &args.settings)?;
     let name = choose_name(&args)?;
 
-    let env = args.env.resolve()?;
-    // Clap guarantees at least one word. A plain command has no image.
-    let image = if args.is_command { String::new() } else { args.words.remove(0) };
     let registry = args.container.shared.registry_secret.take();
-    let certificates = args.certificates.grants();
-    let mut task = TaskSpec { command: args.words, env, certificates, ..TaskSpec::default() };
-
-    let Words(entrypoint) = args.entrypoint.unwrap_or_default();
-    let options = args.container.options()?;
-    set_launch(&mut task, LaunchSettings { image, entrypoint, user: String::new(), options })?;
+    let mut task = take_task(&mut args)?;
+    task.certificates = args.certificates.grants();
 
     // As in Docker, `--replicas` defaults to `--max-concurrent` if that is set, and to 1 otherwise.
     let default_replicas = args.settings.max_concurrent.unwrap_or(1).max(1);
@@ -60,6 +53,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     grant_files(&client, task, [args.secrets, args.configs]).await?;
     following::follow(&client, task, &args.follow).await?;
     task.environment.has_variables = args.folder_env;
+    // A running program cannot get new environment variables, so by default it restarts for them.
     if !has_update_policy {
         task.set_default_follow(Follow::Restart);
     }
@@ -71,6 +65,20 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     out::line(&id)?;
     warn_about_folders(&client, &spec).await?;
     wait(&client, args.wait, &id).await
+}
+
+/// Builds a task from the arguments that say what it runs and how, and takes those out of `args`.
+fn take_task(args: &mut CreateServiceArgs) -> Result<TaskSpec, Failure> {
+    let env = args.env.resolve()?;
+    let mut command = std::mem::take(&mut args.words);
+    // Clap guarantees at least one word. A plain command has no image.
+    let image = if args.is_command { String::new() } else { command.remove(0) };
+    let mut task = TaskSpec { command, env, ..TaskSpec::default() };
+
+    let Words(entrypoint) = args.entrypoint.take().unwrap_or_default();
+    let options = std::mem::take(&mut args.container).options()?;
+    set_launch(&mut task, LaunchSettings { image, entrypoint, user: String::new(), options })?;
+    Ok(task)
 }
 
 /// Returns the name from `--name`, or a random one.
@@ -185,7 +193,8 @@ async fn warn_about_folders(client: &Client, spec: &ServiceSpec) -> Result<(), F
     Ok(())
 }
 
-/// Removes secrets and configs before adding new ones, so that one command can replace them.
+/// Removes secrets and configs before adding new ones, so that one command can replace them. Both
+/// the removals and the additions list the secrets first, and then the configs.
 pub(crate) async fn change_files(
     client: &Client,
     task: &mut TaskSpec,

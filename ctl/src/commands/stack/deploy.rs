@@ -54,6 +54,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     let secrets = read_values(Class::Secret, secrets)?;
     let configs = read_values(Class::Config, configs)?;
 
+    // Look everything up before the first change, so that most errors leave nothing to undo.
     let client = Client::connect(host).await?;
     warn_about_shared_networks(&client, &services).await;
     let secrets = look_up(&client, Class::Secret, &args.stack, secrets).await?;

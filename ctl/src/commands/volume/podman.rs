@@ -34,6 +34,7 @@ pub(super) async fn run(host: &Host, args: &SetupArgs) -> Result<(), Failure> {
 
 /// Gives Podman the volume driver unless it has it, and checks that its API answers.
 async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure> {
+    // Fail early if Podman is not installed.
     execute("podman", &["--version"])?;
     if !socket.exists() {
         return Err(Failure::new(format_args!(
@@ -67,10 +68,8 @@ async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure
     ))?;
 
     if execute("systemctl", &["is-enabled", "podman-restart.service"]).is_err() {
-        out::notice(
-            "note: ",
-            "after a reboot, Podman starts only the containers of units, such as Quadlet's. For those with --restart=always, run: systemctl enable podman-restart",
-        );
+        let text = "after a reboot, Podman starts only the containers of units, such as Quadlet's. For those with --restart=always, run: systemctl enable podman-restart";
+        out::notice("note: ", text);
     }
     Ok(())
 }

@@ -325,10 +325,9 @@ pub(super) async fn list_holders(
     }
     if format == Format::Table {
         let troubled = [VolumeState::Failed, VolumeState::Retained];
-        volumes
-            .iter()
-            .filter(|volume| troubled.contains(&volume.state()))
-            .for_each(warn_about_nodes);
+        for volume in volumes.iter().filter(|volume| troubled.contains(&volume.state())) {
+            warn_about_nodes(volume);
+        }
         print_driver_hint(&volumes);
     }
     Ok(())
@@ -380,6 +379,7 @@ fn holder_rows(volume: &Volume) -> Vec<Row> {
     holders.iter().map(|holder| holder_row(volume, holder)).collect()
 }
 
+/// Builds a holder's row. Its versions are only counted if their list would be too wide.
 fn holder_row(volume: &Volume, holder: &VolumeHolder) -> Row {
     let mut versions = version_names(&holder.held);
     if holder.certificates() != HeldCertificates::Unspecified {
@@ -429,6 +429,7 @@ fn selector_name(entry: &Entry) -> &'static str {
     if entry.kind == "certificate" { "Profile" } else { "Version" }
 }
 
+/// Converts a volume to the JSON that `inspect` prints. `Files` is null if the volume is hidden.
 fn to_json(volume: &Volume) -> Value {
     let placement =
         volume.spec.as_ref().and_then(|spec| spec.placement.clone()).unwrap_or_default();
@@ -488,6 +489,7 @@ fn holder_json(holder: &VolumeHolder) -> Value {
     })
 }
 
+/// Formats a volume for `inspect --pretty`, leaving out the sections that are empty.
 fn pretty(volume: &Volume) -> String {
     let Environment { folders, allowed, fixed_names, placeholder_tag, .. } = environment(volume);
     let (rules, _noun) = placement(volume);
@@ -501,16 +503,16 @@ fn pretty(volume: &Volume) -> String {
     let fixed = if fixed_names.is_empty() { "" } else { ", with fixed names" };
     let files_title =
         if placeholder_tag.is_empty() { "Files:" } else { "Values for placeholders:" };
-    let holders = volume
-        .holders
-        .iter()
-        .map(|holder| format!("{} {} on {}", holder.kind(), holder.name, holder.node_hostname));
+    let mut holders = Vec::new();
+    for holder in &volume.holders {
+        holders.push(format!("{} {} on {}", holder.kind(), holder.name, holder.node_hostname));
+    }
     let sections = [
         (&*format!("Folders{fixed}:"), folders),
         ("Allowed:", allowed),
         (files_title, files(volume).iter().map(|file| describe_file(file, fixed)).collect()),
         ("Nodes:", volume.nodes.iter().map(describe_node).collect()),
-        ("Holders:", holders.collect()),
+        ("Holders:", holders),
         ("Warnings:", warnings(volume)),
     ];
 

@@ -25,6 +25,7 @@ use crate::host::Host;
 use crate::out;
 use crate::platform::{LinuxOnly, require_linux};
 
+/// Undoes an import: writes the current values into the app's env files, and removes the override.
 pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), Failure> {
     require_linux(LinuxOnly::Compose)?;
     let project = Project::open(&args.project)?;
@@ -34,9 +35,8 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
 
     let references: BTreeSet<_> = project.references().collect();
     if references.is_empty() && !override_path.exists() {
-        return Err(Failure::new(
-            "this app's env files have no placeholders, so there is nothing to export",
-        ));
+        let text = "this app's env files have no placeholders, so there is nothing to export";
+        return Err(Failure::new(text));
     }
     if !args.force {
         refuse_tracked_files(&project)?;
@@ -52,6 +52,7 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
         if text == file.text {
             continue;
         }
+        // A `.env` that is now empty held only the lines that the import added.
         if text.is_empty() && file.name == Path::new(DOTENV) {
             remove(&file.path)?;
         } else if let Some(metadata) = &file.metadata {

@@ -104,12 +104,12 @@ impl Project {
                 None => default_files(),
             };
         }
+        // After an earlier import, the list includes Coffer's own override.
         self.files.retain(|file| !file.ends_with(OVERRIDE));
 
         let Some(first) = self.files.first() else {
-            return Err(Failure::new(
-                "there is no Compose file here: run this in the app's directory, or pass -f",
-            ));
+            let text = "there is no Compose file here: run this in the app's directory, or pass -f";
+            return Err(Failure::new(text));
         };
         if let Some(missing) = self.files.iter().find(|file| !file.is_file()) {
             return Err(Failure::new(format_args!(
@@ -411,6 +411,7 @@ impl Project {
             self.all_files(has_override).iter().map(|file| file.display().to_string()).collect();
         let list = names.join(&self.separator());
 
+        // If the file does not set the variable yet, append a line that does.
         let Some(content) = file.value_of(COMPOSE_FILE) else {
             let newline = if file.text.is_empty() || file.text.ends_with('\n') { "" } else { "\n" };
             let lines = format!("{newline}{ADDED}{COMPOSE_FILE}={}\n", *dotenv::quote(&list));

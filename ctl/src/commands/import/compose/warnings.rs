@@ -22,6 +22,7 @@ const CONTAINED_BYTES_MIN: usize = 6;
 const SECRET_WORDS: [&str; 9] =
     ["PASS", "PWD", "SECRET", "TOKEN", "KEY", "SALT", "CREDENTIAL", "PRIVATE", "PEPPER"];
 
+/// Returns warnings about the secrets that stay on disk, and about what the import may break.
 pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
     let mut warnings = staying_secrets(plan);
 
