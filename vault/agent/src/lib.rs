@@ -218,6 +218,7 @@ impl Agent {
             self.works.send_replace(Arc::clone(&work));
             self.reconcile_volumes(&work);
             self.reconcile(&role, &work);
+            // `work` may hold a reference to the manager, so do not keep it while waiting.
             drop(work);
 
             tokio::select! {

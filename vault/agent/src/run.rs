@@ -376,6 +376,7 @@ impl Job {
             client = Some(connected.ok_or(RunError::NoClient)?);
         }
 
+        // The permit is taken after the wait for certificates, and outlasts the preparation.
         let mut permit = None;
         let preparing = async {
             let work = self.fetch_certificates(work, versions, renewer, works.clone()).await?;
@@ -389,6 +390,7 @@ impl Job {
             prepared = preparing => prepared,
         };
 
+        // A command starts quickly, so it keeps the permit and is not interrupted.
         let starting = async {
             let started = self.start(prepared?, versions, works).await?;
             Ok(Some(StartedTask { client, ..started }))

@@ -43,6 +43,7 @@ pub fn inherit(
     saved_entries: Vec<SavedDescriptors>,
     context: &DeliveryContext,
 ) -> Result<InheritedTasks, TakeoverError> {
+    // The key tells apart the shared file system, the lists of blocked readers, and the tasks.
     let mut saved_waiters = WaitersByKey::new();
     let mut shared_entry = None;
     let mut task_entries = Vec::new();

@@ -129,6 +129,7 @@ impl Job {
         versions.renumber_lost(assignment, &work.values);
         let changes_files = versions.set_desired(assignment);
 
+        // Only a task that follows its secrets live gets new files while it runs.
         let mut signal = match self.spec.follow {
             Follow::Live(signal) if changes_files => signal,
             // The files do not need updating, but report anyway, because there may have been an

@@ -274,6 +274,7 @@ impl Updater {
             return self.fetch_certificates().await.map_err(|error| chain(&error));
         }
 
+        // Even if the rebuild fails, a secret that is no longer granted has to disappear.
         let result = self.rebuild(work, assignment).await;
         if result.is_ok() {
             self.versions.mark_delivered();
@@ -295,13 +296,14 @@ impl Updater {
         // Old files must not take the memory that a rollback needs, so they are charged last.
         self.pinned = None;
         let rendered = self.render(work, assignment, &volume).await;
-        let limit_error = self.charge_for_pinned_files().await.err();
-        let has_reserve = self.pinned_bytes() <= 2 * self.charge.pinned_limit();
+        let pinned_charge = self.charge_for_pinned_files().await;
+        let is_within_twice_limit = self.pinned_bytes() <= 2 * self.charge.pinned_limit();
 
-        // Certificates are renewed even while a template is broken.
+        // Certificates are renewed even while a template is broken, so check `rendered` afterwards.
         self.fetch_certificates().await.map_err(|error| chain(&error))?;
-        let result = rendered.and_then(|source| self.with_certificates(source));
-        let mut source = result.map_err(|error| chain(&error))?;
+        let rendered = rendered.map_err(|error| chain(&error))?;
+
+        let mut source = self.with_certificates(rendered).map_err(|error| chain(&error))?;
         if let Some(previous) = &self.published {
             source.keep_ungranted(previous, &volume);
         }
@@ -309,11 +311,12 @@ impl Updater {
 
         // At the limit on old files, a volume takes only rollbacks. One that cannot be separated
         // from other changes goes through as a whole, until the old files reach twice the limit.
-        if let Some(error) = limit_error
+        if let Err(error) = pinned_charge
             && let Some(published) = &mut self.published
+            && !(is_within_twice_limit && published.has_mixed_rollback(&source))
         {
-            let takes_all = has_reserve && published.has_mixed_rollback(&source);
-            let has_other_changes = !takes_all && published.take_rollbacks(&source);
+            // The caller publishes the rollbacks that are taken here, even after an error.
+            let has_other_changes = published.take_rollbacks(&source);
             if has_other_changes {
                 return Err(error);
             }

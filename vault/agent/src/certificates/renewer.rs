@@ -214,6 +214,7 @@ impl Renewer {
             (0..self.held.len()).filter(|index| self.slots[*index].request.is_due()).collect();
         let responses = join_all(due.iter().map(|index| self.fetch(&self.slots[*index]))).await;
 
+        // Work on a copy, because the task keeps its certificates if the files cannot be switched.
         let mut next = self.held.clone();
         let mut changed = Vec::new();
         for (index, response) in due.iter().zip(&responses) {

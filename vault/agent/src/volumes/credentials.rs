@@ -213,40 +213,20 @@ async fn respond(
     request: Option<CredentialRequest>,
     volumes: &Volumes,
 ) {
-    // A client that cannot be identified must not pass for root.
-    let uid = peer.map_or(u32::MAX, |peer| peer.uid());
-    let pid = peer.and_then(|peer| u32::try_from(peer.pid()?).ok()).unwrap_or(0);
-    let result = match &request {
-        // The UID is relative to the daemon's user namespace, so root in another namespace does not
-        // qualify.
-        _ if uid != 0 => Err(CredentialError::NotRoot(uid)),
-        None => Err(CredentialError::NoUnit),
-        Some(request) => volumes.credential(request, pid).await,
-    };
+    let unit = request.as_ref().map(|request| request.unit.as_str());
+    let credential = request.as_ref().map(|request| request.id.as_str());
 
-    let (unit, id) = request.map(|request| (request.unit, request.id)).unzip();
-    match result {
-        Ok(Credential { value, opens }) => {
-            // Record the open first. The client process exits once it has the response, after which
-            // its executable cannot be looked up.
-            let reader = format!("unit {}", unit.as_deref().unwrap_or_default());
-            volumes.audit_root_opens(opens, pid, &reader);
-            volumes.keep_for_units();
-            volumes.save_ledger();
-            volumes.changed.notify_one();
-
+    match volumes.authorize_and_record(peer, request.as_ref()).await {
+        Ok(value) => {
             connection.respond(value.expose());
-            tracing::info!(unit, credential = id, "a systemd unit read a secret");
+            tracing::info!(unit, credential, "a systemd unit read a secret");
         }
-        Err(error) => {
-            let error = chain(&error);
-            tracing::warn!(
-                unit,
-                credential = id,
-                error,
-                "refused a secret to a systemd unit; the unit will fail"
-            );
-        }
+        Err(error) => tracing::warn!(
+            unit,
+            credential,
+            error = chain(&error),
+            "refused a secret to a systemd unit; the unit will fail"
+        ),
     }
 }
 
@@ -261,8 +241,34 @@ impl Volumes {
         }
     }
 
-    /// Returns the requested file from the unit's volume, along with its audit record. From
-    /// then on, the unit counts as holding that version.
+    /// Returns the value for a client that is systemd, after recording that its unit has it.
+    async fn authorize_and_record(
+        &self,
+        peer: Option<UCred>,
+        request: Option<&CredentialRequest>,
+    ) -> Result<Arc<Guarded>, CredentialError> {
+        // A client that cannot be identified must not pass for root. The UID is relative to the
+        // daemon's user namespace, so root in another namespace does not qualify either.
+        let uid = peer.map_or(u32::MAX, |peer| peer.uid());
+        if uid != 0 {
+            return Err(CredentialError::NotRoot(uid));
+        }
+
+        let request = request.ok_or(CredentialError::NoUnit)?;
+        let pid = peer.and_then(|peer| u32::try_from(peer.pid()?).ok()).unwrap_or(0);
+        let Credential { value, opens } = self.credential(request, pid).await?;
+
+        // Record the open before responding. The client process exits once it has the response,
+        // after which its executable cannot be looked up.
+        self.audit_root_opens(opens, pid, &format!("unit {}", request.unit));
+        self.keep_for_units();
+        self.save_ledger();
+        self.changed.notify_one();
+        Ok(value)
+    }
+
+    /// Waits for the unit's volume, and returns the requested file or all of its variables. From
+    /// then on, the unit counts as holding those versions.
     async fn credential(
         &self,
         request: &CredentialRequest,
@@ -273,18 +279,14 @@ impl Volumes {
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
 
         let inner = &mut *self.inner.lock();
-        if !inner.has_source(name) {
-            return Err(if inner.is_absent(name) {
-                CredentialError::NotPlaced(name.to_owned())
-            } else {
-                CredentialError::NotReady(name.to_owned())
-            });
-        }
-
-        if request.id == CREDENTIAL {
+        if inner.has_source(name) && request.id == CREDENTIAL {
             inner.load_variables(name, request)
-        } else {
+        } else if inner.has_source(name) {
             inner.load_file(name, request, pid)
+        } else if inner.is_absent(name) {
+            Err(CredentialError::NotPlaced(name.to_owned()))
+        } else {
+            Err(CredentialError::NotReady(name.to_owned()))
         }
     }
 
@@ -340,6 +342,7 @@ impl Inner {
             let pinned = source.certificate_credential(&request.id, version);
             (file, held) = pinned.ok_or(CredentialError::Replaced)?;
 
+            // Loading a certificate counts as opening it. Its key and roots are not tracked.
             let set = FileSet { files, ..source.file_set() };
             if let Some(certificate) = set.track(file) {
                 opened.record(&certificate);

@@ -284,6 +284,7 @@ fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
     // An event without a file means that the kernel's queue overflowed.
     let Some(file) = event.fd() else { return volumes.record_lost_opens(queue) };
     let pid = event.pid().cast_unsigned();
+    // This daemon's own opens are not uses of a secret.
     if pid == std::process::id() {
         return;
     }
@@ -300,6 +301,8 @@ fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
 
     let Ok(stat) = rustix::fs::fstat(file) else { return };
     let Some((volume, (mut details, tracked))) = volumes.find_open_details(&stat) else { return };
+
+    // The next survey works out which holder has loaded this version.
     if let Some(tracked) = tracked {
         let inode = (stat.st_dev, stat.st_ino);
         let needs_survey = volumes.reads.lock().add(lineage, file, inode, volume.clone(), tracked);
@@ -315,6 +318,7 @@ fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
         None => Origin::Mount(mount_of(file).unwrap_or(0)),
     };
 
+    // Past the limit, leave out the process details, so that further opens merge into one entry.
     let pending = &mut *volumes.pending.lock();
     if pending.has_room(&volume) {
         details = OpenDetails { pid, uid: uid.unwrap_or(details.uid), program, ..details };
@@ -364,6 +368,7 @@ async fn record_pending(volumes: &Volumes) {
     let previous_names = std::mem::replace(&mut *names, latest);
 
     for ((origin, details), (timestamp, count)) in opens {
+        // A container whose name is unknown is recorded under its ID.
         let name = match &origin {
             Origin::Container(id) => names.get(id).or_else(|| previous_names.get(id)).or(Some(id)),
             Origin::Mount(mount) => mounts.get(mount).copied(),

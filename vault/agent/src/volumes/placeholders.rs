@@ -62,6 +62,8 @@ impl Source {
             Some(launch) => launch.references.clone(),
             None => self.own_references(details.settings().flat_map(placeholder::references)),
         };
+
+        // If a placeholder has no value, the container cannot start, and has no next versions.
         let (next, missing_value) = match self.resolve(&references) {
             Ok(files) => (Some(self.versions_of(&files)), String::new()),
             Err(path) => (None, path.to_owned()),

@@ -17,6 +17,7 @@ use crate::volumes::engines::query_error;
 use crate::volumes::ledger::{Ledger, Record};
 use crate::volumes::observer::{self, mounts_of};
 use crate::volumes::reads::{Read, Reader};
+use crate::volumes::units::Unit;
 use crate::volumes::{Inner, Source, Volumes};
 
 /// A container that still runs this long after it was told to stop has ignored the signal.
@@ -45,6 +46,7 @@ impl Surveyor {
         restarts: &Restarts,
         survey: &mut Survey,
     ) -> Result<(), String> {
+        // Collect the opens first, so that the engine's answer covers their containers.
         observer::catch_up(volumes);
         let reads = volumes.reads.lock().waiting();
         self.note_reloads(&volumes.inner.lock(), &reads);
@@ -52,7 +54,33 @@ impl Surveyor {
         // Note these before asking the engine, because its answer cannot cover any later ones.
         let mounts = volumes.mounts.load(Relaxed);
         let launched: Vec<_> = volumes.inner.lock().ledger.launches.keys().cloned().collect();
+        let units = self.query_containers(volumes, restarts, mounts, survey).await?;
 
+        // Update the ledger. A launch that was recorded during the queries is kept, because its
+        // container may be too new to be listed.
+        for removed in launched.iter().filter(|(id, _)| !self.containers.contains_key(id)) {
+            volumes.inner.lock().ledger.launches.remove(removed);
+        }
+        self.update_ledger(volumes, &reads);
+        volumes.reads.lock().finish(&reads, self.inits.values().copied().collect());
+
+        // The observations are built from the ledger, so they come last.
+        let inner = volumes.inner.lock();
+        survey.holders.extend(self.observations(&inner));
+        self.apply_units(&units, restarts, &inner, &mut survey.holders);
+        self.reloaded.clear();
+        Ok(())
+    }
+
+    /// Replaces what is known about the containers, and returns the units that may own some of
+    /// them. `mounts` is the current number of mounts.
+    async fn query_containers(
+        &mut self,
+        volumes: &Volumes,
+        restarts: &Restarts,
+        mounts: u64,
+        survey: &mut Survey,
+    ) -> Result<BTreeMap<String, Unit>, String> {
         let active_holders = restarts.holders().filter(|(_, is_active)| *is_active);
         let active: BTreeSet<_> = active_holders.map(|(seen, _)| &seen.key).collect();
         let mut listed = volumes.containers().await?;
@@ -69,18 +97,7 @@ impl Surveyor {
         self.inspected.extend(inspected);
         self.remember(listed, survey);
         self.inspect_images(volumes).await;
-
-        for removed in launched.iter().filter(|(id, _)| !self.containers.contains_key(id)) {
-            volumes.inner.lock().ledger.launches.remove(removed);
-        }
-        self.update_ledger(volumes, &reads);
-        volumes.reads.lock().finish(&reads, self.inits.values().copied().collect());
-
-        let inner = volumes.inner.lock();
-        survey.holders.extend(self.observations(&inner));
-        self.apply_units(&units, restarts, &inner, &mut survey.holders);
-        self.reloaded.clear();
-        Ok(())
+        Ok(units)
     }
 
     /// Inspects the containers that may have changed since the last survey, and corrects their
@@ -274,6 +291,7 @@ impl Surveyor {
             .containers
             .values()
             .filter_map(|container| Some((container, self.inspected.get(&container.id)?)));
+        // A container that is running takes precedence over a newer one that is not.
         let mut newest_first: Vec<_> = inspected.collect();
         newest_first
             .sort_by_key(|(container, details)| (has_process(container), details.started_at()));

@@ -142,6 +142,7 @@ impl Surveyor {
             }
         }
 
+        // Add the containers that are known from earlier surveys, but are not running now.
         self.seen_running.retain(|key| remembered(restarts).any(|seen| seen.key == *key));
         for previous in remembered(restarts).filter(|seen| !running.contains(&seen.key)) {
             // A unit that is up without the container no longer uses the volume.

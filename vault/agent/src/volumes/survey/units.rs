@@ -19,25 +19,27 @@ pub(super) async fn survey(
     survey: &mut Survey,
 ) -> Result<(), String> {
     // Only `restarts` remembers a unit across a reboot.
-    let holders = restarts.holders().filter(|(seen, _)| seen.kind == HolderKind::Unit);
-    let tracked: BTreeMap<_, _> =
-        holders.map(|(seen, _)| (&seen.name, &seen.credentials)).collect();
+    let mut credentials_by_unit = BTreeMap::new();
+    for (seen, _) in restarts.holders().filter(|(seen, _)| seen.kind == HolderKind::Unit) {
+        credentials_by_unit.insert(seen.name.clone(), seen.credentials.as_slice());
+    }
 
-    let mut names: BTreeSet<_> = tracked.keys().copied().cloned().collect();
+    let mut names: BTreeSet<_> = credentials_by_unit.keys().cloned().collect();
     names.extend(volumes.inner.lock().ledger.loads.keys().map(|(unit, _)| unit.clone()));
     if names.is_empty() {
         return Ok(());
     }
 
+    // The lock cannot be held during the query, so count the loads in order to notice new ones.
     let loads_before = volumes.inner.lock().ledger.loads_counted.clone();
     let result = units::show(Vec::from_iter(names.clone())).await;
 
     let inner = &mut *volumes.inner.lock();
     if result.is_err() {
         // Even without systemd's answer, the ledger says what the units have loaded.
-        let holders =
-            names.iter().filter_map(|name| observation(inner, name, Unit::unknown(), &[]));
-        survey.holders.extend(holders);
+        for name in &names {
+            survey.holders.extend(observation(inner, name, Unit::unknown(), &[]));
+        }
     }
 
     for (name, unit) in result? {
@@ -48,7 +50,7 @@ pub(super) async fn survey(
             forget_earlier_runs(inner, &name, &unit);
         }
 
-        let remembered = tracked.get(&name).map_or_default(|credentials| credentials.as_slice());
+        let remembered = credentials_by_unit.get(&name).copied().unwrap_or_default();
         survey.holders.extend(observation(inner, &name, unit, remembered));
 
         // A stopped unit's loads have now been described for the last time.
@@ -88,11 +90,9 @@ fn observation(
     remembered: &[String],
 ) -> Option<Observation> {
     let volume = volume_of(name).ok()?.to_string();
-    let all_loads = inner.ledger.loads.iter();
-    let loads: BTreeMap<_, _> = all_loads
-        .filter(|((loader, _), _)| loader == name)
-        .map(|((_, credential), load)| (credential.as_str(), load))
-        .collect();
+    let own_loads = inner.ledger.loads.iter().filter(|((loader, _), _)| loader == name);
+    let loads: BTreeMap<_, _> =
+        own_loads.map(|((_, credential), load)| (credential.as_str(), load)).collect();
 
     // Once systemd has unloaded a unit, only its loads identify its run.
     let mut runs = [&unit.invocation].into_iter().chain(loads.values().map(|load| &load.note));
