@@ -202,6 +202,7 @@ fn memory_for_tasks(total: u64) -> u64 {
 /// limit and put secrets on disk.
 fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
     let Limits { nano_cpus, memory_bytes, pids } = limits;
+    // The kernel rejects a quota below one millisecond, which is a hundredth of the period.
     let quota_us = (nano_cpus / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_PERIOD_US / 100);
 
     let mut settings = Vec::new();

@@ -229,18 +229,18 @@ impl Supervisor {
                     // A newer daemon may send messages that this supervisor does not know.
                     Err(error) => tracing::warn!(%error, "cannot decode a message from the daemon"),
                 },
+                // A child has exited. The next round finds out whether it was the daemon.
                 _ = self.child.recv() => {}
                 _ = self.terminate.recv() => self.stop_daemon(daemon.pid),
                 _ = self.interrupt.recv() => self.stop_daemon(daemon.pid),
                 _ = self.hangup.recv() => self.replace_daemon(daemon.pid),
-                () = sleep_until(daemon.next_check) => {
-                    let is_stuck = daemon.check_if_stuck();
-                    needs_successor = is_stuck && self.has_served && !self.is_stopping;
+                () = sleep_until(daemon.next_check) => if daemon.check_if_stuck() {
+                    needs_successor = self.has_served && !self.is_stopping;
                     // If no daemon will serve the blocked thread, make its call fail instead.
-                    if is_stuck && !needs_successor {
+                    if !needs_successor {
                         self.unblock_readers();
                     }
-                }
+                },
                 () = wait_for_deadline(self.deadline) => self.give_up(daemon.pid),
                 () = wait_for_deadline(hang_deadline) => self.kill_if_hung(daemon.pid),
             }
@@ -269,12 +269,12 @@ impl Supervisor {
         kill_process(daemon, Signal::KILL).ok();
     }
 
-    fn handle_message(
-        &mut self,
-        messages::ReceivedMessage { message, files }: messages::ReceivedMessage,
-    ) {
+    /// Stores or forgets descriptors for the daemon, or notes that it has begun to serve.
+    fn handle_message(&mut self, received: messages::ReceivedMessage) {
+        let messages::ReceivedMessage { message, files } = received;
         match message {
             SupervisorMessage::Keep { key, note } => {
+                // The shared file system's second descriptor is its root, which the probe queries.
                 if key == FILES {
                     self.pulse = files.get(1).and_then(LivenessProbe::start);
                 }

@@ -117,6 +117,7 @@ impl Helper {
             .spawn()
             .at(LaunchStep::Init, "exec")?;
 
+        // Without a pidfd, the init process cannot be watched, so it must not keep running.
         let opened = rustix::process::pidfd_open(Pid::from_child(&init), PidfdFlags::empty());
         if opened.is_err() {
             init.kill().ok();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-use super::messages::{ReceivedMessage, SupervisorMessage, receive_message, send_message};
+use super::messages::{SupervisorMessage, receive_message, send_message};
 use crate::channel::Wait;
 
 /// How long to retry sending. A healthy supervisor reads messages almost immediately.
@@ -42,19 +42,16 @@ impl SupervisorClient {
             let received = match receive_message(socket.as_fd(), Wait::Yes) {
                 // Skip entries from another daemon version that cannot be decoded.
                 Err(Errno::BADMSG | Errno::MSGSIZE) => continue,
-                result => result?,
-            };
-            let Some(ReceivedMessage { message, files }) = received else {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+                result => result?.ok_or(io::ErrorKind::UnexpectedEof)?,
             };
 
-            match message {
+            match received.message {
                 SupervisorMessage::All => {
                     let connection = Connection { socket, is_closed: AtomicBool::new(false) };
                     return Ok((Self(Some(Arc::new(connection))), saved));
                 }
                 SupervisorMessage::Keep { key, note } => {
-                    saved.push(SavedDescriptors { key, note, files });
+                    saved.push(SavedDescriptors { key, note, files: received.files });
                 }
                 SupervisorMessage::Forget { .. } | SupervisorMessage::Serving => {}
             }
