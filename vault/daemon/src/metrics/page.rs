@@ -99,6 +99,7 @@ fn write_changes_and_reads(text: &mut MetricsWriter, metrics: &Metrics) {
     text.counter("coffer_reads_failed_total", help).value(number(metrics.reads_failed.value()));
 }
 
+/// Writes the counters of TLS handshakes, and of calls on the socket.
 fn write_connections(text: &mut MetricsWriter, metrics: &Metrics) {
     let (forged_total, _) = metrics.forged.seen();
     let help =
@@ -128,6 +129,7 @@ fn write_connections(text: &mut MetricsWriter, metrics: &Metrics) {
     text.counter("coffer_calls_total", help).by_label("code", by_code);
 }
 
+/// Writes this manager's own position in Raft.
 fn write_consensus(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
     let ClusterHealth { raft_status, facts, view, .. } = health;
     let help = "The current Raft term.";
@@ -188,6 +190,7 @@ fn write_replication(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     text.gauge("coffer_raft_member_silent_seconds", help).by_label("node_id", silence);
 }
 
+/// Writes each manager's certificate times and clock offset.
 fn write_certificates_and_clocks(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     // An expiry of 0 means that this node does not have the manager's record yet.
     let expiry = per_manager(managers, |facts| {
@@ -239,17 +242,16 @@ fn write_contents(text: &mut MetricsWriter, ClusterHealth { view, facts, .. }: &
     let help = "Memory limit for secrets, configs and services.";
     text.gauge("coffer_values_memory_budget_bytes", help).value(number(facts.memory_budget));
 
-    let state = &view.state;
     let help = "Number of secrets.";
-    text.gauge("coffer_secrets", help).value(count(state.of_class(Class::Secret).len()));
+    text.gauge("coffer_secrets", help).value(count(view.state.of_class(Class::Secret).len()));
 
     let help = "Number of configs.";
-    text.gauge("coffer_configs", help).value(count(state.of_class(Class::Config).len()));
+    text.gauge("coffer_configs", help).value(count(view.state.of_class(Class::Config).len()));
 
     // A volume is stored as a service.
-    let volumes = state.volumes().count();
+    let volumes = view.state.volumes().count();
     let help = "Number of services.";
-    text.gauge("coffer_services", help).value(count(state.services().len() - volumes));
+    text.gauge("coffer_services", help).value(count(view.state.services().len() - volumes));
 
     let help = "Number of volumes.";
     text.gauge("coffer_volumes", help).value(count(volumes));

@@ -10,6 +10,7 @@ use super::text::{MetricsWriter, count, number};
 
 const REASONS: [&str; 5] = ["paused", "setup", "blocked", "failed", "canary"];
 
+/// Writes the metrics about holders and about rotation schedules.
 pub(super) fn write(text: &mut MetricsWriter, ClusterHealth { view, facts, .. }: &ClusterHealth) {
     let holders = view.state.count_holders(facts.now_secs);
     let by_state = HolderState::ALL

@@ -72,7 +72,7 @@ impl Daemon {
         let manager = self.manager_to_recover()?;
         let replies = require_lost_quorum(&manager).await?;
         let view = manager.consensus().view();
-        let raft_status = manager.consensus().raft_status();
+        let RaftStatus { term, last_index, .. } = manager.consensus().raft_status();
         if view.state.node(manager.node_id()).is_none() {
             return Err(ForceError::NotInACluster);
         }
@@ -92,7 +92,6 @@ impl Daemon {
             });
         }
 
-        let RaftStatus { term, last_index, .. } = raft_status;
         Ok(ForcePreview { term, last_index, at: view.state.clock(), others })
     }
 
@@ -109,6 +108,8 @@ impl Daemon {
 
         let Config { state_dir, limits, .. } = &self.config;
         let forced = force_new_cluster(state_dir, unlock_key.as_ref(), limits.clone()).await;
+
+        // A manager must run afterwards in either case, so reopen the old state after a failure.
         let (manager, outcome) = match forced {
             Ok((manager, recovered)) => (manager, Ok(recovered)),
             Err(error) => {

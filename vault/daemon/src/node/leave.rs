@@ -143,6 +143,9 @@ async fn explain_leave_refusal(manager: &Manager) -> LeaveError {
 /// working cluster would lose its majority.
 async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     let mut peers = manager.peer_addresses();
+
+    // Ask for a demotion, unless it becomes unnecessary: the last voter has no cluster to leave
+    // behind, and another command may remove this manager first.
     let is_requested = tokio::select! {
         biased;
         () = wait_until_sole_voter(manager) => {
@@ -164,6 +167,8 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     if !is_requested && manager.consensus().raft_status().leader.is_none() {
         return Ok(false);
     }
+
+    // The leader carries out the demotion in the background. If it does not, explain why.
     if is_requested && timeout(ROLE_CHANGE_TIMEOUT, wait_until_removed(manager)).await.is_ok() {
         return Ok(true);
     }

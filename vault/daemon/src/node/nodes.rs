@@ -45,6 +45,7 @@ impl Daemon {
                     let quorum_check = manager.require_quorum_without(node.id).await;
                     quorum_check.map_err(coffer_manager::CallError::from)?;
                 }
+                // Let a demotion that can no longer be canceled finish, and then promote the node.
                 Some(Role::Manager) if may_retry && view.state.must_finish_demotion(node) => {
                     drop(manager);
                     self.await_role(RoleChange::new(node, Role::Worker, view.state.index()))

@@ -38,11 +38,8 @@ impl Daemon {
 
         let header = contents.header;
         let (port, addr) = self.node_port(advertise).await?;
-        let options = ClusterInitOptions {
-            hostname: coffer_os::hostname(),
-            addr,
-            ..ClusterInitOptions::default()
-        };
+        let hostname = coffer_os::hostname();
+        let options = ClusterInitOptions { hostname, addr, ..ClusterInitOptions::default() };
 
         let limits = self.config.limits.clone();
         let restoring =

@@ -65,6 +65,7 @@ impl Daemon {
 
         let mut deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
         let last_deadline = deadline + JOIN_COPY_TIMEOUT;
+
         // Do not hold a reference to the manager while sleeping, because this may be the manager
         // that is being demoted.
         while !self.has_role(&change)? {
@@ -74,7 +75,9 @@ impl Daemon {
                 let remaining = self.time_left_to_copy(change.id).await;
                 deadline = last_deadline.min(Instant::now() + remaining);
             }
-            // Asking about the copy takes time, so check the role once more before giving up.
+
+            // Give up if the deadline could not be extended. Asking about the copy takes time, so
+            // check the role once more first.
             if is_late && Instant::now() >= deadline && !self.has_role(&change)? {
                 return Err(self.role_timeout_error(change).await.into());
             }
@@ -100,17 +103,22 @@ impl Daemon {
         idle.map_or(Duration::ZERO, |idle| ROLE_CHANGE_TIMEOUT.saturating_sub(idle))
     }
 
+    /// Returns whether a change has taken effect. Fails if another command has reversed it.
     fn has_role(&self, change: &RoleChange) -> Result<bool, RoleError> {
         let RoleChange { id, raft_id, role, .. } = *change;
         let Ok(manager) = self.manager() else {
             let is_demoted = self.worker().is_some_and(|worker| worker.node_id() == id);
             return Ok(is_demoted && role == Role::Worker);
         };
+
         let view = manager.consensus().view();
         let is_removed = raft_id.is_some_and(|raft_id| view.state.has_removed(id, raft_id));
-        if view.state.index() < change.index || role == Role::Worker && is_removed {
-            return Ok(is_removed && role == Role::Worker);
+        let is_demoted = role == Role::Worker && is_removed;
+        // Until this manager has applied the change, the node's record still has the old role.
+        if is_demoted || view.state.index() < change.index {
+            return Ok(is_demoted);
         }
+
         let node = view.state.node(id).filter(|node| node.desired_role() == role);
         let node = node.ok_or_else(|| RoleError::Overtaken(change.name.clone()))?;
         Ok(match node.raft_id {

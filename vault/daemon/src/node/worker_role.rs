@@ -70,10 +70,9 @@ impl Daemon {
 
         // `--advertise-addr` takes precedence over the address that the node joined with, which may
         // be out of date.
-        let join_addr = if self.config.advertise.is_some() {
-            String::new()
-        } else {
-            worker.addresses().local_addr
+        let join_addr = match self.config.advertise {
+            Some(_) => String::new(),
+            None => worker.addresses().local_addr,
         };
         let (port, addr) = self.node_port(&join_addr).await?;
 
