@@ -1,6 +1,8 @@
 //! Property tests that apply random commands to a few objects and check the invariants after each
 //! one.
 
+use std::ops::Range;
+
 use proptest::prelude::*;
 
 use super::tests::{at, cluster, entropy};
@@ -24,50 +26,66 @@ use crate::state::command::{
 
 /// A compact form of a command. Its small integers select from a handful of objects, services and
 /// names. Some of the names collide on purpose.
+///
+/// `Run` starts a service's task, which has the same number as the service. `Hold` makes that task
+/// hold a secret's oldest or newest version, and `End` makes it fail.
 #[derive(Clone, Debug)]
-enum SimCommand {
-    Create(u8, u8),
+enum Step {
+    Create { secret: u8, name: u8 },
     Remove(u8),
-    /// Undeletes or purges a deleted secret.
-    Trash(u8, bool),
-    Rename(u8, u8),
-    Rotate(Vec<u8>, u8, bool),
-    Activate(u8, u8),
+    Undelete(u8),
+    Purge(u8),
+    Rename { secret: u8, name: u8 },
+    Rotate { secrets: Vec<u8>, manner: Manner, activate: bool },
+    Activate { secret: u8, number: u32 },
     Rollback(u8),
-    Destroy(u8, u8, bool),
-    /// Starts a task for a service.
+    Destroy { secret: u8, number: u32, is_forced: bool },
     Run(u8),
-    /// Makes a task hold a secret's oldest or newest version.
-    Hold(u8, u8, bool),
+    Hold { task: u8, secret: u8, is_newest: bool },
     End(u8),
-    Limit(u8, u8),
-    Reseal(u8, u8),
-    CreateService(u8, u8, Option<u8>),
+    Limit { secret: u8, limit: u8 },
+    Reseal { secret: u8, epoch: u8 },
+    CreateService { service: u8, secret: u8, pin: Option<u32> },
     RemoveService(u8),
 }
 
-fn step() -> impl Strategy<Value = SimCommand> {
-    let object = 0..6_u8;
+/// The way in which a version is added.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Manner {
+    Plain,
+    Canary,
+    WrongNumber,
+}
+
+/// Generates any command.
+fn step() -> impl Strategy<Value = Step> {
+    const SECRET: Range<u8> = 0..6;
+    const NAME: Range<u8> = 0..8;
+    const SERVICE: Range<u8> = 0..4;
+    const VERSION: Range<u32> = 1..9;
+    let manner = prop_oneof![Just(Manner::Plain), Just(Manner::Canary), Just(Manner::WrongNumber)];
+
     prop_oneof![
-        (object.clone(), 0..8_u8).prop_map(|(n, name)| SimCommand::Create(n, name)),
-        object.clone().prop_map(SimCommand::Remove),
-        (object.clone(), any::<bool>()).prop_map(|(n, purges)| SimCommand::Trash(n, purges)),
-        (object.clone(), 0..8_u8).prop_map(|(n, name)| SimCommand::Rename(n, name)),
-        (prop::collection::vec(object.clone(), 1..3), 0..3_u8, any::<bool>())
-            .prop_map(|(ids, offset, activate)| SimCommand::Rotate(ids, offset, activate)),
-        (object.clone(), 1..9_u8).prop_map(|(n, version)| SimCommand::Activate(n, version)),
-        object.clone().prop_map(SimCommand::Rollback),
-        (object.clone(), 1..9_u8, any::<bool>())
-            .prop_map(|(n, version, forced)| SimCommand::Destroy(n, version, forced)),
-        (0..4_u8).prop_map(SimCommand::Run),
-        (0..4_u8, object.clone(), any::<bool>())
-            .prop_map(|(n, secret, newest)| SimCommand::Hold(n, secret, newest)),
-        (0..4_u8).prop_map(SimCommand::End),
-        (object.clone(), 1..4_u8).prop_map(|(n, limit)| SimCommand::Limit(n, limit)),
-        (object.clone(), 2..5_u8).prop_map(|(n, epoch)| SimCommand::Reseal(n, epoch)),
-        (0..4_u8, object, prop::option::of(1..5_u8))
-            .prop_map(|(n, secret, pin)| SimCommand::CreateService(n, secret, pin)),
-        (0..4_u8).prop_map(SimCommand::RemoveService),
+        (SECRET, NAME).prop_map(|(secret, name)| Step::Create { secret, name }),
+        SECRET.prop_map(Step::Remove),
+        prop_oneof![SECRET.prop_map(Step::Undelete), SECRET.prop_map(Step::Purge)],
+        (SECRET, NAME).prop_map(|(secret, name)| Step::Rename { secret, name }),
+        (prop::collection::vec(SECRET, 1..3), manner, any::<bool>())
+            .prop_map(|(secrets, manner, activate)| Step::Rotate { secrets, manner, activate }),
+        (SECRET, VERSION).prop_map(|(secret, number)| Step::Activate { secret, number }),
+        SECRET.prop_map(Step::Rollback),
+        (SECRET, VERSION, any::<bool>()).prop_map(|(secret, number, is_forced)| {
+            Step::Destroy { secret, number, is_forced }
+        }),
+        SERVICE.prop_map(Step::Run),
+        (SERVICE, SECRET, any::<bool>())
+            .prop_map(|(task, secret, is_newest)| { Step::Hold { task, secret, is_newest } }),
+        SERVICE.prop_map(Step::End),
+        (SECRET, 1..4_u8).prop_map(|(secret, limit)| Step::Limit { secret, limit }),
+        (SECRET, 2..5_u8).prop_map(|(secret, epoch)| Step::Reseal { secret, epoch }),
+        (SERVICE, SECRET, prop::option::of(1..5_u32))
+            .prop_map(|(service, secret, pin)| Step::CreateService { service, secret, pin }),
+        SERVICE.prop_map(Step::RemoveService),
     ]
 }
 
@@ -97,142 +115,109 @@ fn report(n: u8, state: TaskState, held: Option<Vec<HeldVersion>>, seen_index: u
     Action::Service(ServiceAction::ReportTasks(NodeId::from_entropy(entropy(2)), vec![report]))
 }
 
-fn action(state: &State, step: &SimCommand) -> Action {
+fn service_id(n: u8) -> ServiceId {
+    ServiceId::from_entropy(entropy(100 + n))
+}
+
+/// Translates a command to the action that it stands for in this state.
+fn action(state: &State, step: &Step) -> Action {
     let class = Class::Secret;
-    let next = |n: u8| state.secrets().get(id(n)).map_or(1, |secret| secret.next);
-    match step {
-        SimCommand::Create(n, name_index) => {
-            let labels = Labels::default();
-            let limit = VersionLimit::parse(2).unwrap();
-            let id = id(*n);
-            let name = name(*name_index);
-            let sealed = sealed(*n, 1);
-            let secret = NewObject {
-                id,
-                name,
-                labels,
-                limit,
-                is_template: false,
-                sealed,
-                form: Form::default(),
-                expiry: ExpiryChange::default(),
-            };
-            Action::Secret(SecretAction::Create(class, vec![secret]))
-        }
-        SimCommand::Remove(n) => Action::Secret(SecretAction::Remove(class, id(*n))),
-        SimCommand::Trash(n, purges) => {
-            let step = if *purges { TrashStep::Purge } else { TrashStep::Undelete };
-            Action::Secret(SecretAction::Trash(TrashChange {
-                ids: vec![id(*n)],
-                seen: state.index(),
-                step,
-            }))
-        }
-        SimCommand::Rename(n, name_index) => {
-            Action::Secret(SecretAction::Rename(id(*n), name(*name_index)))
-        }
-        SimCommand::Rotate(ids, offset, activate) => {
-            let version = |n: &u8| {
-                // Sometimes use the wrong version number.
-                let number = next(*n).saturating_add(u32::from(*offset / 2));
-                let id = id(*n);
-                let sealed = sealed(*n, 1);
-                let activate = *activate;
-                let canary = *offset % 2;
-                NewVersion {
-                    id,
-                    number,
-                    sealed,
-                    activate,
-                    canary,
-                    label: None,
-                    expected: None,
-                    form: Form::default(),
-                    expires: None,
-                }
-            };
-            Action::Secret(SecretAction::Rotate(class, ids.iter().map(version).collect()))
-        }
-        SimCommand::Activate(n, version) => Action::Secret(SecretAction::Activate(
-            class,
-            vec![(id(*n), VersionRef::Number((*version).into()))],
-            0,
-        )),
-        SimCommand::Rollback(n) => {
-            Action::Secret(SecretAction::Rollback(class, vec![id(*n)], vec![]))
-        }
-        SimCommand::Destroy(n, version, is_forced) => {
-            let id = id(*n);
-            let number = (*version).into();
-            let is_forced = *is_forced;
-            Action::Secret(SecretAction::DestroyVersion(
-                class,
-                DestroyVersion { id, number, is_forced },
-            ))
-        }
-        SimCommand::Run(n) => {
-            let id = task(*n);
-            let service = ServiceId::from_entropy(entropy(100 + n));
-            let slot = 1;
-            let node = NodeId::from_entropy(entropy(2));
-            Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(NewTask {
-                id,
-                service,
-                slot,
-                node,
-                attempt: 0,
-                beside: vec![],
-            })]))
-        }
-        SimCommand::Hold(n, secret, newest) => {
+    Action::Secret(match *step {
+        Step::Create { secret, name } => create(secret, name),
+        Step::Remove(secret) => SecretAction::Remove(class, id(secret)),
+        Step::Undelete(secret) => trash(state, secret, TrashStep::Undelete),
+        Step::Purge(secret) => trash(state, secret, TrashStep::Purge),
+        Step::Rename { secret, name: new } => SecretAction::Rename(id(secret), name(new)),
+        Step::Rotate { ref secrets, manner, activate } => {
             let versions =
-                state.secrets().get(id(*secret)).map_or(&[][..], |secret| &secret.versions);
-            let mut numbers = versions.iter().map(|version| version.number);
-            let version = if *newest { numbers.next_back() } else { numbers.next() };
-            let held = version.map(|version| HeldVersion::new(id(*secret), version));
-            report(*n, TaskState::Running, Some(held.into_iter().collect()), state.index())
+                secrets.iter().map(|n| NewVersion { activate, ..version(state, *n, manner) });
+            SecretAction::Rotate(class, versions.collect())
         }
-        SimCommand::End(n) => report(*n, TaskState::Failed, None, 0),
-        SimCommand::Limit(n, limit) => {
-            let limit = VersionLimit::parse((*limit).into()).ok();
-            Action::Secret(SecretAction::Update(
-                class,
-                UpdateObject {
-                    id: id(*n),
-                    expected: None,
-                    labels: None,
-                    limit,
-                    expiry: ExpiryChange::default(),
-                },
-            ))
+        Step::Activate { secret, number } => {
+            SecretAction::Activate(class, vec![(id(secret), VersionRef::Number(number))], 0)
         }
-        SimCommand::Reseal(n, epoch) => {
-            let current = state.secrets().get(id(*n)).map_or(1, |secret| secret.current());
-            let location = SealedAt::Version(class, id(*n), current);
-            Action::Keys(KeysAction::Reseal(vec![Resealed {
-                location,
-                sealed: sealed(*n, *epoch),
-            }]))
+        Step::Rollback(secret) => SecretAction::Rollback(class, vec![id(secret)], vec![]),
+        Step::Destroy { secret, number, is_forced } => {
+            let request = DestroyVersion { id: id(secret), number, is_forced };
+            SecretAction::DestroyVersion(class, request)
         }
-        SimCommand::CreateService(n, secret, pin) => {
-            let secret_name = state
-                .secrets()
-                .get(id(*secret))
-                .map_or_else(|| name(0), |secret| secret.name.clone());
-            let version = pin.map_or(VersionRef::Label(VersionLabel::current()), |number| {
-                VersionRef::Number(number.into())
-            });
-            let grants = vec![Grant { version, ..grant(id(*secret), secret_name.as_str(), "x") }];
-            let spec = spec_with_grants(&format!("service-{n}"), grants);
-            Action::Service(ServiceAction::Create(
-                ServiceId::from_entropy(entropy(100 + n)),
-                Box::new(spec),
-            ))
+        Step::Limit { secret, limit } => set_limit(secret, limit),
+
+        Step::Reseal { secret, epoch } => return reseal(state, secret, epoch),
+        Step::Run(service) => return run(service),
+        Step::Hold { task, secret, is_newest } => {
+            return hold(state, task, secret, is_newest);
         }
-        SimCommand::RemoveService(n) => {
-            Action::Service(ServiceAction::Remove(ServiceId::from_entropy(entropy(100 + n))))
+        Step::End(task) => return report(task, TaskState::Failed, None, 0),
+        Step::CreateService { service, secret, pin } => {
+            return create_service(state, service, secret, pin);
         }
-    }
+        Step::RemoveService(service) => {
+            return Action::Service(ServiceAction::Remove(service_id(service)));
+        }
+    })
+}
+
+fn create(secret: u8, name_index: u8) -> SecretAction {
+    let object = NewObject {
+        id: id(secret),
+        name: name(name_index),
+        labels: Labels::default(),
+        limit: VersionLimit::parse(2).unwrap(),
+        is_template: false,
+        sealed: sealed(secret, 1),
+        form: Form::default(),
+        expiry: ExpiryChange::default(),
+    };
+    SecretAction::Create(Class::Secret, vec![object])
+}
+
+fn trash(state: &State, secret: u8, step: TrashStep) -> SecretAction {
+    SecretAction::Trash(TrashChange { ids: vec![id(secret)], seen: state.index(), step })
+}
+
+fn version(state: &State, secret: u8, manner: Manner) -> NewVersion {
+    let next = state.secrets().get(id(secret)).map_or(1, |secret| secret.next);
+    let number = if manner == Manner::WrongNumber { next + 1 } else { next };
+    let version = NewVersion::activated(id(secret), number, sealed(secret, 1), Form::default());
+    NewVersion { canary: u8::from(manner == Manner::Canary), ..version }
+}
+
+fn set_limit(secret: u8, limit: u8) -> SecretAction {
+    let limit = VersionLimit::parse(limit.into()).ok();
+    let expiry = ExpiryChange::default();
+    let update = UpdateObject { id: id(secret), expected: None, labels: None, limit, expiry };
+    SecretAction::Update(Class::Secret, update)
+}
+
+fn reseal(state: &State, secret: u8, epoch: u8) -> Action {
+    let current = state.secrets().get(id(secret)).map_or(1, |secret| secret.current());
+    let location = SealedAt::Version(Class::Secret, id(secret), current);
+    Action::Keys(KeysAction::Reseal(vec![Resealed { location, sealed: sealed(secret, epoch) }]))
+}
+
+fn run(n: u8) -> Action {
+    let service = service_id(n);
+    let node = NodeId::from_entropy(entropy(2));
+    let new = NewTask { id: task(n), service, slot: 1, node, attempt: 0, beside: vec![] };
+    Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)]))
+}
+
+fn hold(state: &State, task: u8, secret: u8, is_newest: bool) -> Action {
+    let versions = state.secrets().get(id(secret)).map_or(&[][..], |secret| &secret.versions);
+    let version = if is_newest { versions.last() } else { versions.first() };
+    let held = version.map(|version| HeldVersion::new(id(secret), version.number));
+    report(task, TaskState::Running, Some(Vec::from_iter(held)), state.index())
+}
+
+fn create_service(state: &State, service: u8, secret: u8, pin: Option<u32>) -> Action {
+    let existing = state.secrets().get(id(secret));
+    let secret_name = existing.map_or_else(|| name(0), |secret| secret.name.clone());
+    let version =
+        pin.map_or_else(|| VersionRef::Label(VersionLabel::current()), VersionRef::Number);
+    let grants = vec![Grant { version, ..grant(id(secret), secret_name.as_str(), "x") }];
+    let spec = spec_with_grants(&format!("service-{service}"), grants);
+    Action::Service(ServiceAction::Create(service_id(service), Box::new(spec)))
 }
 
 fn invariant_every_secret_has_a_current_version(state: &State) {
@@ -315,16 +300,32 @@ fn invariant_holder_counts_match_tasks(state: &State) {
     }
 }
 
-/// Returns the existing versions that any task holds.
-fn held_versions(state: &State) -> Vec<HeldVersion> {
-    let held = state.tasks().iter().flat_map(|task| task.held.iter().copied());
-    let exists = |held: &HeldVersion| {
-        state
-            .secrets()
-            .get(held.object)
-            .is_some_and(|secret| secret.version(held.version).is_some())
-    };
-    held.filter(exists).collect()
+/// Checks what must hold between the states before and after a command.
+fn check_transition(before: &State, after: &State, step: &Step) {
+    for old in before.secrets().iter() {
+        let next = after.secrets().get(old.id).map_or(old.next, |secret| secret.next);
+        let is_new = matches!(step, Step::Create { .. });
+        assert!(next >= old.next || is_new, "version numbers must only increase");
+    }
+
+    // A held version may disappear only together with its secret, or by force.
+    for held in before.tasks().iter().flat_map(|task| &task.held) {
+        let Some(old) = before.secrets().get(held.object) else { continue };
+        let Some(new) = after.secrets().get(held.object) else { continue };
+        let is_gone = old.version(held.version).is_some() && new.version(held.version).is_none();
+        let is_forced = matches!(step, Step::Destroy { is_forced: true, .. });
+        assert!(!is_gone || is_forced, "{held:?} was destroyed by {step:?}");
+    }
+}
+
+fn check_invariants(state: &State) {
+    invariant_holder_counts_match_tasks(state);
+    invariant_every_secret_has_a_current_version(state);
+    invariant_version_numbers_rise_and_are_below_the_next(state);
+    invariant_every_grant_names_a_secret_and_a_version(state);
+    invariant_names_are_found_whatever_their_case(state);
+    invariant_cached_totals_are_correct(state);
+    invariant_prefix_totals_equal_a_recount(state);
 }
 
 /// Returns the state as it would be restored from a snapshot.
@@ -360,38 +361,24 @@ proptest! {
         // Mirror the commands on a second manager, and on a third that starts from a snapshot
         // partway through.
         let mut second = state.clone();
-let mut third = None;
+        let mut third: Option<State> = None;
+
         for (index, step) in (2_u64..).zip(&steps) {
             let command = at(index, action(&state, step));
-            let before = state.secrets().iter().map(|secret| (secret.id, secret.next)).collect::<Vec<_>>();
-            let held = held_versions(&state);
+            let before = state.clone();
             let applied = state.apply(index, command.clone());
             prop_assert_eq!(&applied, &second.apply(index, command.clone()));
             if let Some(third) = &mut third {
-                let third: &mut State = third;
                 prop_assert_eq!(&applied, &third.apply(index, command));
+                invariant_prefix_totals_equal_a_recount(third);
             }
+
             if matches!(applied.outcome, Outcome::Refused(_)) {
-                prop_assert!(applied.events.is_empty(), "a rejected command emitted events: {:?}", applied);
+                prop_assert!(applied.events.is_empty(), "a refusal emitted events: {:?}", applied);
             }
-            for (id, next) in before {
-                let new_next = state.secrets().get(id).map_or(next, |secret| secret.next);
-                prop_assert!(new_next >= next || matches!(step, SimCommand::Create(..)), "version numbers must only increase");
-            }
-            for held in held {
-                let secret = state.secrets().get(held.object);
-                let exists = secret.is_none_or(|secret| secret.version(held.version).is_some());
-                let is_forced = matches!(step, SimCommand::Destroy(_, _, true));
-                prop_assert!(exists || is_forced, "{:?} was destroyed by {:?}", held, step);
-            }
-            invariant_holder_counts_match_tasks(&state);
-            invariant_every_secret_has_a_current_version(&state);
-            invariant_version_numbers_rise_and_are_below_the_next(&state);
-            invariant_every_grant_names_a_secret_and_a_version(&state);
-            invariant_names_are_found_whatever_their_case(&state);
-            invariant_cached_totals_are_correct(&state);
-            invariant_prefix_totals_equal_a_recount(&state);
-            third.iter().for_each(invariant_prefix_totals_equal_a_recount);
+            check_transition(&before, &state, step);
+            check_invariants(&state);
+
             if usize::try_from(index).unwrap() == snapshot_after {
                 third = Some(restored(&state));
             }
