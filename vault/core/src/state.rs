@@ -68,7 +68,7 @@ mod webhook;
 mod workload;
 
 pub use access::effects::{Effect, Effects, PermissionChange, Sample};
-pub use access::policy_file::{FactChange, Plan};
+pub use access::policy_file::{ExportedPolicy, FactChange, Plan};
 pub use acme::{AcmePlan, AcmeSender, AcmeUpdate};
 pub use builder::StateBuilder;
 pub use cluster::issued_certificates::{IssuedCertificates, Revoked};
@@ -88,6 +88,7 @@ pub use secret::problems::{DeliveryProblems, HolderProblem};
 pub use secret::rotation::DueStep;
 pub use secret::transfer::Transfer;
 pub use secret::verdict::{ChangeState, Verdict};
+pub use service::copies::VolumeCopy;
 pub use service::expansion::{FolderProblem, Omission};
 pub use service::folders::FolderNotices;
 pub use service::tasks::Tasks;
@@ -201,6 +202,9 @@ impl Default for State {
     }
 }
 
+/// The outcome of an action, or the reason that it was refused.
+type ActionResult = Result<Outcome, Refusal>;
+
 /// The index and time of the entry being applied, and the events it has produced so far.
 struct Stamp {
     index: u64,
@@ -285,6 +289,7 @@ impl State {
         }
 
         let permissions = self.permissions(command.actor.as_ref(), self.clock);
+        // Describe the caller's command for the audit log before it changes anything.
         let has_actor = command.actor.is_some();
         let mut attribution =
             if has_actor { self.attribute(&permissions, &command.action) } else { None };
@@ -312,6 +317,7 @@ impl State {
             self.requests.insert(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
         }
 
+        // An action may supply its own description, but the caller's identity always stands.
         if let Some((identity, detail)) = stamp.audited {
             let attribution = attribution.get_or_insert_default();
             attribution.detail = detail;
@@ -352,7 +358,7 @@ impl State {
         stamp: &mut Stamp,
         permissions: Permissions,
         command: Command,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
@@ -388,11 +394,7 @@ impl State {
         Ok(Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?))
     }
 
-    fn create_cluster(
-        &mut self,
-        stamp: &mut Stamp,
-        create_args: CreateCluster,
-    ) -> Result<Outcome, Refusal> {
+    fn create_cluster(&mut self, stamp: &mut Stamp, create_args: CreateCluster) -> ActionResult {
         if self.cluster.is_some() {
             return Err(Refusal::ClusterExists);
         }
@@ -413,7 +415,7 @@ impl State {
         Ok(Outcome::Created(vec![id]))
     }
 
-    fn configure(&mut self, stamp: &mut Stamp, change: SettingsChange) -> Result<Outcome, Refusal> {
+    fn configure(&mut self, stamp: &mut Stamp, change: SettingsChange) -> ActionResult {
         self.require_api_secrets(change.api.certificate.unwrap_or_default())?;
         let cluster = self.cluster_mut()?;
         cluster.configure(change);
@@ -456,7 +458,7 @@ impl State {
     }
 
     /// Raises the feature level. A level at or below the current one is ignored.
-    fn raise_level(&mut self, stamp: &mut Stamp, raise: RaiseLevel) -> Result<Outcome, Refusal> {
+    fn raise_level(&mut self, stamp: &mut Stamp, raise: RaiseLevel) -> ActionResult {
         let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
         if cluster.level < raise.level {
             let cluster = Arc::make_mut(cluster);
@@ -588,6 +590,7 @@ impl State {
         if status.state == TaskState::Running && has_advanced {
             after.started = Some(stamp.at);
         }
+        // The status changes only with the state, except for the error of a volume's copy.
         if has_advanced || self.changes_volume_error(before, &status) {
             let container =
                 self.container_of(before, &status).or_else(|| before.status.container.clone());

@@ -67,6 +67,11 @@ impl Timestamp {
         Self(self.0.saturating_add(ns))
     }
 
+    #[must_use]
+    pub const fn plus_secs(self, secs: u64) -> Self {
+        self.plus(Self::from_secs(secs).0)
+    }
+
     /// Subtracts `ns` nanoseconds, saturating at the Unix epoch.
     #[must_use]
     pub const fn minus(self, ns: u64) -> Self {

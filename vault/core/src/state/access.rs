@@ -8,7 +8,7 @@ pub(super) mod required_permissions;
 
 use std::sync::Arc;
 
-use super::{Stamp, State, invalid, no_version, not_found};
+use super::{ActionResult, Stamp, State, invalid, no_version, not_found};
 use crate::access::{AccessRefusal, Issuer, Policy, PolicyChange, RefusalKind, SessionChange};
 use crate::cluster::ApiRoot;
 use crate::exposure::ClusterKey;
@@ -25,11 +25,7 @@ impl State {
 
     /// Applies a change to a copy of the policy, and installs that copy once every check has
     /// passed.
-    pub(super) fn change_access(
-        &mut self,
-        stamp: &Stamp,
-        step: &PolicyChange,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn change_access(&mut self, stamp: &Stamp, step: &PolicyChange) -> ActionResult {
         let mut next = self.policy.with_change(step, self.clock)?;
         self.require_client_secrets(step)?;
 
@@ -97,21 +93,16 @@ impl State {
     /// Rejects removing or renaming a secret that holds an issuer's client secret.
     pub(in crate::state) fn refuse_client_secret(&self, secret: &Secret) -> Result<(), Refusal> {
         let Some(issuer) = self.issuer_using(secret.id) else { return Ok(()) };
-        let text = format!(
+        Err(invalid(format!(
             "secret '{}' is the client secret of the issuer {}. First add the issuer again with another --client-secret-name, or remove it",
             secret.name, issuer.name
-        );
-        Err(invalid(text))
+        )))
     }
 
     /// Sets the root CA of the remote API. An existing root CA is kept unless `replaces` is set.
     /// Replacing it logs everyone out, because an attacker with the old CA key could have
     /// impersonated the API and tricked users into signing login requests.
-    pub(super) fn set_api_root(
-        &mut self,
-        root: ApiRoot,
-        replaces: bool,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn set_api_root(&mut self, root: ApiRoot, replaces: bool) -> ActionResult {
         self.refuse_old_keys([&root.key])?;
         let cluster = self.cluster_mut()?;
         if replaces || cluster.api_root.is_none() {

@@ -7,7 +7,7 @@ mod requests;
 use std::sync::Arc;
 
 use super::command::{Outcome, Refusal};
-use super::{Stamp, State, invalid};
+use super::{ActionResult, Stamp, State, invalid};
 use crate::access::{
     Author, Identity, Kind, Policy, PolicyChange, RefusalKind, RequiredPermission, Verb,
     add_authors,
@@ -71,11 +71,12 @@ impl State {
         }
     }
 
+    /// Applies an operator's change to the external account keys, or an ACME client's request.
     pub(super) fn apply_acme_action(
         &mut self,
         stamp: &mut Stamp,
         action: AcmeAction,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         match action {
             AcmeAction::CreateKey { key, secret, salt } => {
                 self.create_acme_key(stamp, *key, secret, salt)?;
@@ -200,6 +201,8 @@ impl State {
         Ok(())
     }
 
+    /// Applies a client's change to its account or orders, and records any certificate that it was
+    /// issued.
     fn apply_acme_change(
         &mut self,
         stamp: &mut Stamp,

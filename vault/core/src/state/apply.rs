@@ -7,12 +7,11 @@ use super::command::{
     ServiceAction,
 };
 use super::event::EventAction;
-use super::{Stamp, State, invalid};
+use super::{ActionResult, Stamp, State, invalid};
 use crate::access::RefusalKind;
 
-type ActionResult = Result<Outcome, Refusal>;
-
 impl State {
+    /// Applies an action that has already been authorized.
     pub(super) fn apply_action(&mut self, stamp: &mut Stamp, action: Action) -> ActionResult {
         if self.cluster.is_none() && !matches!(action, Action::Cluster(ClusterAction::Create(_))) {
             return Err(Refusal::NoCluster);
@@ -75,6 +74,7 @@ impl State {
 
     /// Applies all of the steps, or none of them.
     fn apply_batch(&mut self, stamp: &mut Stamp, Batch { expected, steps }: Batch) -> ActionResult {
+        // The client computed the steps from these versions of the secrets.
         for (id, index) in expected {
             let secret = self.secrets.get(id)?;
             if secret.meta.version_index != index {
@@ -95,6 +95,7 @@ impl State {
         let mut next = self.clone();
         for step in steps {
             if let Err(refusal) = next.apply_action(stamp, step) {
+                // The earlier steps are dropped with the copy, so nothing may report them.
                 stamp.events.clear();
                 stamp.audited = None;
                 return Err(refusal);

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use super::State;
+use super::{ActionResult, State};
 use crate::audit::AuditChange;
 use crate::state::command::{Outcome, Refusal};
 
 impl State {
-    pub(super) fn apply_audit_change(&mut self, step: AuditChange) -> Result<Outcome, Refusal> {
+    pub(super) fn apply_audit_change(&mut self, step: AuditChange) -> ActionResult {
         if let AuditChange::SetKey(key) = &step {
             self.refuse_old_keys([key])?;
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::event::EventAction;
-use super::{Stamp, State};
+use super::{ActionResult, Stamp, State};
 use crate::access::{AccessRefusal, Kind, Permissions, Verb};
 use crate::consul_kv::{
     ENTRY_BYTES, KeyAction, KeyPrefix, KeyPut, LISTING_BYTES_MAX, SCANNED_KEYS_MAX, is_key, key_of,
@@ -61,13 +61,7 @@ impl State {
 
         for (scanned, config) in visible.enumerate() {
             let name = config.name.as_str();
-            let mut key = key_of(config);
-            if !separator.is_empty()
-                && let Some(rest) = name.strip_prefix(path.as_str())
-                && let Some((_, suffix)) = rest.split_once(separator)
-            {
-                key = key.strip_suffix(suffix).unwrap_or_default();
-            }
+            let key = truncated_key(config, path, separator);
 
             // The names are sorted, so those that are cut to the same key are adjacent.
             let is_new = keys.last().is_none_or(|(last, _)| *last != key);
@@ -116,7 +110,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         action: KeyAction,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         match action {
             KeyAction::Put(put) => self.put_key(stamp, *put).map(|()| Outcome::Done),
             KeyAction::Delete(name, cas) => {
@@ -130,6 +124,7 @@ impl State {
         }
     }
 
+    /// Creates a Consul key, or gives it a new value and flags.
     fn put_key(&mut self, stamp: &mut Stamp, put: KeyPut) -> Result<(), Refusal> {
         let KeyPut { name, id, number, sealed, flags, cas, same_as } = put;
         let existing = self.configs().by_name(&name.folded());
@@ -166,7 +161,7 @@ impl State {
         Ok(())
     }
 
-    fn delete_keys(&mut self, stamp: &mut Stamp, prefix: &KeyPrefix) -> Result<Outcome, Refusal> {
+    fn delete_keys(&mut self, stamp: &mut Stamp, prefix: &KeyPrefix) -> ActionResult {
         let matching = self.keys_under(prefix).take(BATCH_MAX.saturating_add(1));
         let mut ids: Vec<_> = matching.map(|config| config.id).collect();
         if ids.len() > BATCH_MAX {
@@ -222,4 +217,15 @@ fn require_replaceable(config: &Secret, number: u32) -> Result<(), AccessRefusal
         )));
     }
     Ok(())
+}
+
+/// Returns a config's key up to and including the first `separator` past `path`. The whole key is
+/// returned if it has none, or if `separator` is empty.
+fn truncated_key<'a>(config: &'a Secret, path: &Folded, separator: &str) -> &'a str {
+    let key = key_of(config);
+    let rest = config.name.as_str().strip_prefix(path.as_str());
+    match rest.and_then(|rest| rest.split_once(separator)) {
+        Some((_, suffix)) if !separator.is_empty() => key.strip_suffix(suffix).unwrap_or_default(),
+        Some(_) | None => key,
+    }
 }

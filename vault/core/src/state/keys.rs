@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Stamp, State};
+use super::{ActionResult, Stamp, State};
 use crate::cluster::{Cluster, VersionedUnlockKey};
 use crate::exposure::ClusterKey;
 use crate::keys::seal::Sealed;
@@ -16,11 +16,7 @@ use crate::state::event::EventAction;
 impl State {
     /// Makes `key` the pending key unless autolock is already on. Without a key, turns autolock off
     /// and discards the pending key.
-    pub(super) fn set_autolock(
-        &mut self,
-        stamp: &mut Stamp,
-        key: Option<Sealed>,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn set_autolock(&mut self, stamp: &mut Stamp, key: Option<Sealed>) -> ActionResult {
         self.refuse_old_keys(&key)?;
         let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
         match key {
@@ -40,11 +36,7 @@ impl State {
     }
 
     /// Makes `key` the pending key, replacing an earlier one.
-    pub(super) fn rotate_unlock_key(
-        &mut self,
-        stamp: &mut Stamp,
-        key: Sealed,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn rotate_unlock_key(&mut self, stamp: &mut Stamp, key: Sealed) -> ActionResult {
         self.refuse_old_keys([&key])?;
         let cluster = self.cluster.as_mut().filter(|cluster| cluster.wants_autolock());
         set_pending(Arc::make_mut(cluster.ok_or(Refusal::OutOfSequence)?), stamp, key);
@@ -61,7 +53,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         VersionedUnlockKey { version, key }: VersionedUnlockKey,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         self.refuse_old_keys([&key])?;
         let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
         if cluster.pending_lock_version() != Some(version) {

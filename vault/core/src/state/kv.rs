@@ -6,7 +6,7 @@ mod mounts;
 mod versions;
 
 use super::event::EventAction;
-use super::{Stamp, State};
+use super::{ActionResult, Stamp, State};
 use crate::access::{Kind, RequiredPermission, Verb};
 use crate::consul_kv;
 use crate::kv::{Key, KvAction, Put, RulesChange, invalid};
@@ -16,11 +16,7 @@ use crate::state::command::growth::label_growth;
 use crate::state::command::{NewVersion, Outcome, Refusal};
 
 impl State {
-    pub(super) fn apply_kv_action(
-        &mut self,
-        stamp: &mut Stamp,
-        action: KvAction,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn apply_kv_action(&mut self, stamp: &mut Stamp, action: KvAction) -> ActionResult {
         match action {
             KvAction::Put(put) => self.put_version(stamp, *put),
             KvAction::Mark(key, mark, numbers) => self.mark_versions(stamp, &key, mark, numbers),
@@ -107,7 +103,8 @@ impl State {
         self.put_object(Class::Secret, secret);
     }
 
-    fn put_version(&mut self, stamp: &mut Stamp, put: Put) -> Result<Outcome, Refusal> {
+    /// Writes a version through Vault's KV API, and creates the secret if it does not exist.
+    fn put_version(&mut self, stamp: &mut Stamp, put: Put) -> ActionResult {
         let Put { key, number, sealed, form, cas, origin } = put;
         self.refuse_old_keys([&sealed])?;
         let before = self.secret_at(stamp, &key)?;
@@ -159,7 +156,7 @@ impl State {
         key: &Key,
         change: RulesChange,
         labels: Option<Labels>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let mut secret = self.secret_at(stamp, key)?;
         let rules = change.apply_to(secret.lifecycle().rules)?;
         secret.change_lifecycle(|lifecycle| lifecycle.rules = rules);

@@ -5,7 +5,7 @@ pub(super) mod table;
 
 use std::sync::Arc;
 
-use super::{Stamp, State, not_found};
+use super::{ActionResult, Stamp, State, not_found};
 use crate::cluster::reenrollment::{deadline_after_issue, may_reenroll};
 use crate::cluster::root::NodeTrust;
 use crate::exposure::ClusterKey;
@@ -25,11 +25,7 @@ use crate::time::Timestamp;
 impl State {
     /// Admits a node. If the key and token are already known, this is a retry or a duplicate
     /// request, so the node keeps its ID and the token's use count does not increase.
-    pub(super) fn admit_node(
-        &mut self,
-        stamp: &mut Stamp,
-        mut node: Node,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn admit_node(&mut self, stamp: &mut Stamp, mut node: Node) -> ActionResult {
         node.trust.rejoin_deadline_secs = deadline_after_issue(&node, stamp.at.secs());
         let id = node.id;
 
@@ -113,13 +109,11 @@ impl State {
 
     /// Restores the identity of a worker that lost its files, or whose cluster was restored. Its
     /// old credentials stop working.
-    fn readmit_node(
-        &mut self,
-        stamp: &mut Stamp,
-        id: NodeId,
-        node: Node,
-    ) -> Result<Outcome, Refusal> {
-        let before = self.dormant_record(id).map_or_else(|| self.require_node(id), Ok)?;
+    fn readmit_node(&mut self, stamp: &mut Stamp, id: NodeId, node: Node) -> ActionResult {
+        let before = match self.dormant_record(id) {
+            Some(dormant) => dormant,
+            None => self.require_node(id)?,
+        };
         if before.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
         }
@@ -162,7 +156,7 @@ impl State {
         stamp: &mut Stamp,
         id: NodeId,
         until_secs: u64,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         if self.restore.is_dormant(id) {
             // Such a node returns only with the token that follows.
             return Ok(Outcome::Done);
@@ -200,7 +194,7 @@ impl State {
         id: NodeId,
         issued: Issued,
         proven_key: Option<KeyPin>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let mut node = self.require_node(id)?;
         if node.role != issued.role {
             return Err(Refusal::RoleChanged { id });
@@ -209,22 +203,7 @@ impl State {
             return Err(Refusal::KeyTaken);
         }
         self.refuse_signer(issued.issuer)?;
-
-        let mut pins = match proven_key {
-            Some(proven_key) if !node.accepts_key(proven_key) => {
-                return Err(Refusal::KeyRetired { id });
-            }
-            // Keep the key in use, and drop any key that was certified earlier but never used.
-            Some(proven_key) => vec![proven_key],
-            // Older log entries do not record which key was used.
-            None => node.pins.clone(),
-        };
-
-        // The newest key comes last.
-        pins.retain(|pin| *pin != issued.pin);
-        pins.push(issued.pin);
-        let surplus = pins.len().saturating_sub(PINS_MAX);
-        pins.drain(..surplus);
+        let pins = pins_after_renewal(&node, issued.pin, proven_key)?;
 
         // This needs the expiry of the old certificate.
         self.detect_cluster_downtime(stamp.at, &node);
@@ -255,7 +234,7 @@ impl State {
         stamp: &mut Stamp,
         id: NodeId,
         proven_key: KeyPin,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let node = self.require_node(id)?;
         // Check that the key is still the newest, because another renewal may have been applied
         // first.
@@ -273,7 +252,7 @@ impl State {
         stamp: &mut Stamp,
         id: NodeId,
         description: ManagerDescription,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let node = self.require_node(id)?;
         let ManagerDescription { addr, hostname, engine_version, level, machine } = description;
         let is_complete = machine.is_some();
@@ -298,7 +277,7 @@ impl State {
         stamp: &mut Stamp,
         id: NodeId,
         description: WorkerDescription,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let node = self.require_node(id)?;
         let is_unchanged = node.status == NodeStatus::Ready && description.matches_record(&node);
         if node.role == Role::Manager || is_unchanged {
@@ -322,7 +301,7 @@ impl State {
         stamp: &mut Stamp,
         id: NodeId,
         attributes: ConfirmedAttributes,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let node = self.require_node(id)?;
         self.change_node(stamp, Node { confirmed: Some(attributes), ..node });
         self.workload_index = stamp.index;
@@ -330,11 +309,7 @@ impl State {
     }
 
     /// Changes a node's role, availability or labels. Fields that the update leaves out are kept.
-    pub(super) fn update_node(
-        &mut self,
-        stamp: &mut Stamp,
-        update: NodeUpdate,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn update_node(&mut self, stamp: &mut Stamp, update: NodeUpdate) -> ActionResult {
         let node = self.require_node(update.id)?;
         if update.expected.is_some_and(|expected| expected != node.meta.version_index) {
             return Err(Refusal::OutOfSequence);
@@ -358,7 +333,7 @@ impl State {
         stamp: &mut Stamp,
         id: NodeId,
         is_forced: bool,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         // The restore has already revoked a dormant node's certificates.
         if let Some(node) = self.dormant_record(id) {
             self.restore.nodes.remove(&id);
@@ -454,7 +429,7 @@ impl State {
         stamp: &mut Stamp,
         role: Role,
         sealed: Sealed,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         self.refuse_old_keys([&sealed])?;
         let cluster = self.cluster_mut()?;
         stamp.mark_updated(cluster);
@@ -542,4 +517,28 @@ fn retained_confirmation(
     let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
     let is_trusted = is_same || node.hostname.is_empty();
     node.confirmed.clone().or_else(|| (!is_trusted).then(|| node.reported()))
+}
+
+/// Returns the keys that a node may authenticate with once `new_key` is certified.
+fn pins_after_renewal(
+    node: &Node,
+    new_key: KeyPin,
+    proven_key: Option<KeyPin>,
+) -> Result<Vec<KeyPin>, Refusal> {
+    let mut pins = match proven_key {
+        Some(proven_key) if !node.accepts_key(proven_key) => {
+            return Err(Refusal::KeyRetired { id: node.id });
+        }
+        // Keep the key in use, and drop any key that was certified earlier but never used.
+        Some(proven_key) => vec![proven_key],
+        // Older log entries do not record which key was used.
+        None => node.pins.clone(),
+    };
+
+    // The newest key comes last.
+    pins.retain(|pin| *pin != new_key);
+    pins.push(new_key);
+    let surplus = pins.len().saturating_sub(PINS_MAX);
+    pins.drain(..surplus);
+    Ok(pins)
 }

@@ -20,7 +20,7 @@ use super::consul_kv::check_key_settings;
 use super::secret::canaries::require_untried;
 use super::secret::expiry::ExpiryIndex;
 use super::secret::granted_files::refuse_object_template;
-use super::{Stamp, State, no_version, not_found, version_needed};
+use super::{ActionResult, Stamp, State, no_version, not_found, version_needed};
 use crate::consul_kv::{self, is_key};
 use crate::id::ObjectId;
 use crate::keys::seal::{Epoch, Kind, Sealed};
@@ -187,7 +187,7 @@ impl State {
         stamp: &mut Stamp,
         class: Class,
         objects: Vec<NewObject>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         // Validate everything before making any change, so that the command is atomic.
         self.refuse_old_keys(objects.iter().map(|object| &object.sealed))?;
         self.require_creatable(class, &objects)?;
@@ -226,10 +226,8 @@ impl State {
             #[cfg(any(test, feature = "planted"))]
             let is_taken = is_taken && !planted::on(Bug::DuplicateNameCheckSkipped);
             if is_taken || !names.insert(folded) {
-                return Err(Refusal::NameTaken {
-                    kind: class.into(),
-                    name: object.name.to_string(),
-                });
+                let name = object.name.to_string();
+                return Err(Refusal::NameTaken { kind: class.into(), name });
             }
         }
         Ok(())
@@ -241,7 +239,7 @@ impl State {
         stamp: &mut Stamp,
         class: Class,
         id: ObjectId,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let object = Arc::clone(self.values(class).get(id)?);
 
         // A service that only follows the object's folder simply loses the file.
@@ -281,7 +279,7 @@ impl State {
         stamp: &mut Stamp,
         class: Class,
         versions: Vec<NewVersion>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         self.refuse_old_keys(versions.iter().map(|version| &version.sealed))?;
         let values = self.values(class);
         reject_duplicate_ids(values, versions.iter().map(|version| version.id))?;
@@ -376,7 +374,7 @@ impl State {
         class: Class,
         targets: Vec<(ObjectId, VersionRef)>,
         canary_tasks: u8,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let values = self.values(class);
         reject_duplicate_ids(values, targets.iter().map(|(id, _)| *id))?;
 
@@ -414,7 +412,7 @@ impl State {
         class: Class,
         ids: Vec<ObjectId>,
         to: &[u32],
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let values = self.values(class);
         reject_duplicate_ids(values, ids.iter().copied())?;
 
@@ -451,7 +449,7 @@ impl State {
         stamp: &mut Stamp,
         class: Class,
         request: DestroyVersion,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let DestroyVersion { id, number, is_forced } = request;
         let before = self.values(class).get(id)?;
         if before.version(number).is_none() {
@@ -498,7 +496,7 @@ impl State {
         stamp: &mut Stamp,
         class: Class,
         update: UpdateObject,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let mut object = Secret::clone(self.values(class).get(update.id)?);
         if update.expected.is_some_and(|index| index != object.meta.version_index) {
             return Err(Refusal::OutOfSequence);
@@ -583,16 +581,14 @@ impl State {
             // Look up the key by generation. The root CA may have been rotated in the meantime, and
             // the new root's key must not be overwritten.
             SealedAt::Root(generation) => {
-                let cluster = self.cluster_mut().ok();
-                replace_if_older(
-                    cluster.and_then(|cluster| cluster.root_key_mut(generation)),
-                    sealed,
-                );
+                let Ok(cluster) = self.cluster_mut() else { return };
+                replace_if_older(cluster.root_key_mut(generation), sealed);
             }
+            // This does not say which root's key it is.
             SealedAt::Own(Kind::RootKey) => {}
             SealedAt::Own(kind) => {
-                let cluster = self.cluster_mut().ok();
-                replace_if_older(cluster.and_then(|cluster| cluster.sealed_mut(kind)), sealed);
+                let Ok(cluster) = self.cluster_mut() else { return };
+                replace_if_older(cluster.sealed_mut(kind), sealed);
             }
             SealedAt::Workload(id) => {
                 let key = self.workload_mut().keys.get_mut(&id);

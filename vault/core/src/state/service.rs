@@ -1,6 +1,6 @@
 //! Creates, updates, rolls back and removes services, and tracks their rolling updates.
 
-mod copies;
+pub(super) mod copies;
 pub(super) mod expansion;
 pub(super) mod folders;
 pub(super) mod stopping;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::access::required_permissions::on_certificates;
 use super::secret::granted_files::require_servable;
-use super::{Stamp, State, invalid, no_version, not_found};
+use super::{ActionResult, Stamp, State, invalid, no_version, not_found};
 use crate::access::{Approver, Verb, add_authors};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
@@ -34,7 +34,7 @@ impl State {
         stamp: &mut Stamp,
         id: ServiceId,
         spec: ServiceSpec,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         if self.services.get(id.object()).is_some() {
             return Err(Refusal::OutOfSequence);
         }
@@ -53,11 +53,12 @@ impl State {
         Ok(Outcome::Created(vec![id.object()]))
     }
 
+    /// Replaces the spec of a service or volume. A service keeps its old spec for a rollback.
     pub(super) fn update_service(
         &mut self,
         stamp: &mut Stamp,
         update: UpdateService,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let UpdateService { id, expected, spec } = update;
         let service = self.service_at_version(id, expected)?;
         if spec.name != service.spec.name {
@@ -122,7 +123,7 @@ impl State {
         stamp: &mut Stamp,
         id: ServiceId,
         expected: Option<u64>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let service = self.service_at_version(id, expected)?;
         let name = service.spec.name.to_string();
         let previous_spec = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
@@ -197,7 +198,7 @@ impl State {
         specs.insert(current_index, Arc::clone(&service.spec.task));
 
         // A task spec is identified by a log index. Reuse that of an equal spec, so that its tasks
-        // are kept.
+        // are kept. A job always gets a new one, so that it runs again.
         let spec_index = match specs.iter().rfind(|(_, task)| **task == spec.task) {
             Some((index, _)) if !spec.is_job() => *index,
             Some(_) | None => stamp.index,
@@ -212,6 +213,7 @@ impl State {
             specs.pop_first();
         }
 
+        // A rollback is reported as an update of its own, even if the task spec stays the same.
         let is_new = spec_index != current_index || cause == Cause::Rollback;
         let has_outdated = used.iter().any(|index| *index != spec_index);
         let update = match service.update {
@@ -326,11 +328,7 @@ impl State {
     }
 
     /// Removes a service or volume. The scheduler then stops its tasks.
-    pub(super) fn remove_service(
-        &mut self,
-        stamp: &mut Stamp,
-        id: ServiceId,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn remove_service(&mut self, stamp: &mut Stamp, id: ServiceId) -> ActionResult {
         let removed = self.track_service(id, |state| state.services.remove(id.object()));
         let service = removed.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?;
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::{Stamp, State};
+use super::{ActionResult, Stamp, State};
 use crate::access::{PolicyChange, RequestChange};
 use crate::exposure::ClusterKey;
 use crate::id::ClusterId;
 use crate::secret::Secret;
 use crate::secret::rotation::{Rotation, RoundStep};
-use crate::state::command::{Outcome, Refusal};
+use crate::state::command::Outcome;
 use crate::time::Timestamp;
 use crate::webhook::{Message, QueuedEvent, Webhook, WebhookChange};
 
@@ -23,11 +23,7 @@ impl State {
         Some((cluster.id, Arc::make_mut(cluster.webhook.as_mut()?)))
     }
 
-    pub(super) fn change_webhook(
-        &mut self,
-        stamp: &Stamp,
-        change: WebhookChange,
-    ) -> Result<Outcome, Refusal> {
+    pub(super) fn change_webhook(&mut self, stamp: &Stamp, change: WebhookChange) -> ActionResult {
         let webhook = match change {
             WebhookChange::Set(endpoint) => {
                 self.refuse_old_keys([&endpoint])?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use coffer_pki::workload::{Reason, Revocation, Serial};
 
 use super::command::{ObjectKind, Outcome, Refusal};
-use super::{Stamp, State, invalid, not_found};
+use super::{ActionResult, Stamp, State, invalid, not_found};
 use crate::access::{Kind, RefusalKind, RequiredPermission, Verb};
 use crate::audit::{ClusterAction, EventDetail};
 use crate::exposure::ClusterKey;
@@ -58,6 +58,7 @@ impl State {
         Arc::make_mut(&mut self.workload)
     }
 
+    /// Returns the permissions that an action on certificates, profiles or the CA requires.
     pub(super) fn required_permissions_for_cert(
         &self,
         action: &CertAction,
@@ -67,16 +68,15 @@ impl State {
                 let CertificateRequest { profile, variables, .. } = &record.request;
                 RequiredPermission::to_certify(profile, variables.service.as_deref()).collect()
             }
-            CertAction::Revoke(serial, _) => {
-                vec![match self.workload.certificate(*serial) {
-                    Some(record) => {
-                        RequiredPermission::new(Verb::Remove, Kind::Cert, record.request.scope())
-                    }
-                    // A certificate without a record could be anyone's.
-                    None => RequiredPermission::on_all(Verb::Write, Kind::Cert),
-                }]
+            CertAction::Revoke(serial, _)
+                if let Some(record) = self.workload.certificate(*serial) =>
+            {
+                vec![RequiredPermission::new(Verb::Remove, Kind::Cert, record.request.scope())]
             }
-            CertAction::Release(..) => vec![RequiredPermission::on_all(Verb::Write, Kind::Cert)],
+            // A certificate without a record could be anyone's.
+            CertAction::Revoke(..) | CertAction::Release(..) => {
+                vec![RequiredPermission::on_all(Verb::Write, Kind::Cert)]
+            }
             CertAction::Renew(id) => {
                 vec![RequiredPermission::new(Verb::Write, Kind::Service, self.holder_name(*id))]
             }
@@ -95,11 +95,12 @@ impl State {
         }
     }
 
+    /// Applies an action on workload certificates, their profiles or their CA.
     pub(super) fn apply_cert_action(
         &mut self,
         stamp: &mut Stamp,
         action: CertAction,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         match action {
             CertAction::Record(record, None) => self.record_certificate(stamp, *record)?,
             CertAction::Record(record, Some((shared, key))) => {
@@ -221,6 +222,7 @@ impl State {
         Ok(())
     }
 
+    /// Revokes a recorded certificate. If it belongs to a service, that service gets a new one.
     pub(super) fn revoke_certificate(
         &mut self,
         stamp: &mut Stamp,
@@ -283,10 +285,9 @@ impl State {
         let spec = &service.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?.spec;
         if spec.task.certificates.is_empty() {
             let name = &spec.name;
-            let text = format!(
+            return Err(invalid(format!(
                 "{name} has no certificates; add one: coffer service update --cert-add NAME {name}"
-            );
-            return Err(invalid(text));
+            )));
         }
         let revision = self.workload_mut().services.entry(id).or_default();
         (revision.changed, revision.renewed) = (stamp.index, stamp.index);
@@ -304,10 +305,9 @@ impl State {
         let name = profile.name().to_owned();
         match (self.workload.profile(&name), expected) {
             (Ok(_), None) => {
-                let text = format!(
+                return Err(invalid(format!(
                     "profile {name} already exists; to change it: coffer cert profile update {name}"
-                );
-                return Err(invalid(text));
+                )));
             }
             (Err(_), None) if self.workload.profiles.len() >= PROFILES_MAX => {
                 let text =
@@ -342,10 +342,9 @@ impl State {
             self.notify_all_tasks();
         } else if !users.is_empty() {
             let users = truncated_list(&users, SERVICES_SHOWN);
-            let text = format!(
+            return Err(invalid(format!(
                 "profile {name} is in use by {users}: remove those certificates or keys first"
-            );
-            return Err(invalid(text));
+            )));
         }
         stamp.audit(format!("removed profile {name}"));
         self.workload_mut().profiles.remove(name);
@@ -364,6 +363,7 @@ impl State {
 
     /// Installs a new signing CA, possibly under a new root, and stores its keys.
     fn replace_signer(&mut self, stamp: &mut Stamp, new: Replacement) -> Result<(), Refusal> {
+        // The manager prepared the CA for one version of the authority, or for 0 if there was none.
         let current = self.workload.authority.as_deref();
         if current.map_or(0, |authority| authority.version) != new.expected {
             return Err(Refusal::NumberTaken);

@@ -67,7 +67,7 @@ pub struct Effects {
 
 impl State {
     /// Returns the permissions that these identities would gain and lose under the policy `next`.
-    /// Suspended identities are treated as active.
+    /// Suspended identities are treated as active. Objects are named only if `reader` may see them.
     pub fn effects<'a>(
         &self,
         next: &Policy,
@@ -76,6 +76,7 @@ impl State {
         now: Timestamp,
     ) -> Effects {
         let mut by_change = BTreeMap::<PermissionChange, BTreeSet<&IdentityName>>::new();
+        // Count the comparisons, and give up on a policy that needs too many.
         let mut pairs = 0_usize;
 
         for identity in identities {

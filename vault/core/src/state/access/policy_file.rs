@@ -22,6 +22,15 @@ const LINE_NOTES_MAX: usize = 20;
 /// The maximum number of bindings listed in one warning.
 const ROLES_NAMED: usize = 3;
 
+/// The contents of a policy file.
+#[derive(Debug)]
+pub struct ExportedPolicy {
+    /// The names that the file covers, or none if it covers the whole cluster.
+    pub scope: Vec<Names>,
+    /// The facts, in sorted order.
+    pub lines: Vec<String>,
+}
+
 /// The changes that applying a file would make.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -57,14 +66,14 @@ struct Difference {
 }
 
 impl State {
-    /// Exports the policy, and returns the file's scope and its sorted lines. An empty scope
-    /// selects everything that the caller can see.
+    /// Exports the policy within a scope. An empty scope selects everything that the caller can
+    /// see.
     pub fn export_policy(
         &self,
         permissions: &Permissions,
         mut scope: Vec<Names>,
         now: Timestamp,
-    ) -> Result<(Vec<Names>, Vec<String>), AccessRefusal> {
+    ) -> Result<ExportedPolicy, AccessRefusal> {
         if scope.is_empty() && !permissions.may(Verb::See, Kind::Access, "*") {
             scope = permissions.visible_patterns(Kind::Access);
         }
@@ -77,6 +86,7 @@ impl State {
                 || !identity.groups.is_empty()
                 || bindings.any(|binding| now < binding.until)
         });
+        // Built-in issuers exist without being declared.
         facts.retain(|fact, _| !fact.issuer().is_some_and(is_preset));
 
         // The lines that list a group's members already declare the group.
@@ -92,7 +102,7 @@ impl State {
             });
         }
         lines.sort();
-        Ok((scope, lines))
+        Ok(ExportedPolicy { scope, lines })
     }
 
     /// Plans the changes that make the policy match a file. New identities get their IDs from
@@ -116,7 +126,11 @@ impl State {
         let mut steps = Vec::new();
         for difference in &differences {
             let change = self.to_fact_change(difference);
-            let step = to_policy_change(difference, new_id());
+            let fact = difference.fact.clone();
+            let step = match difference.declaration {
+                Some(declaration) => step_to_declare(fact, declaration.until, new_id()),
+                None => step_to_remove(fact, new_id()),
+            };
             if refusal.is_none() {
                 let needs = next.permissions_for_batch_step(&step, now);
                 let denial = needs.iter().find_map(|need| permissions.require(need).err());
@@ -144,6 +158,8 @@ impl State {
         for difference in &differences {
             notes.extend(self.login_warning(difference, &next, now));
         }
+
+        // Warn callers who are about to lock themselves out.
         let after = Self { policy: Arc::new(next), ..self.clone() };
         if manages_access(&permissions) && !manages_access(&after.permissions(actor, now)) {
             notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
@@ -184,6 +200,7 @@ impl State {
             ));
         }
 
+        // A file need not list the people who log in through a provider, so do not remove them.
         self.omit_oidc_identities(&mut present, |identity| {
             desired.contains_key(&Fact::Identity(identity.name.clone()))
         });
@@ -192,16 +209,7 @@ impl State {
             desired.insert(fact, Declaration { line: user.line, until: FOREVER });
         }
 
-        // Never remove a built-in issuer, or one whose settings differ. The latter may be in use,
-        // so it is replaced in one step.
-        let declared: BTreeSet<_> =
-            desired.keys().filter_map(Fact::issuer).map(|issuer| &issuer.name).collect();
-        present.retain(|fact, _| match fact.issuer() {
-            Some(issuer) if declared.contains(&issuer.name) || is_preset(issuer) => {
-                desired.contains_key(fact)
-            }
-            Some(_) | None => true,
-        });
+        omit_kept_issuers(&mut present, &desired);
 
         // Whatever remains in `present` after this loop is missing from the file.
         let mut additions = Vec::new();
@@ -261,7 +269,10 @@ impl State {
         let line = change.declaration?.line;
         if let Some(Issuer { name, .. }) = change.fact.issuer() {
             let users = self.policy.names_of_issuer(name).len();
-            return (users > 0).then(|| format!(
+            if users == 0 {
+                return None;
+            }
+            return Some(format!(
                 "Line {line} changes who can log in through {name}, which {users} identities or groups use."
             ));
         }
@@ -414,45 +425,63 @@ impl FactChange {
     }
 }
 
-/// Returns the step that resolves a difference. `new_id` is used if the step creates an identity.
-fn to_policy_change(difference: &Difference, new_id: ObjectId) -> PolicyChange {
-    let is_declared = difference.declaration.is_some();
-    let until = difference.declaration.map_or(FOREVER, |declaration| declaration.until);
+/// Leaves out of `present` the issuers that must not be planned as removals: a built-in one, and
+/// one that the file declares with other settings. The latter may be in use, so it is replaced in
+/// one step.
+fn omit_kept_issuers(
+    present: &mut BTreeMap<Fact, Timestamp>,
+    desired: &BTreeMap<Fact, Declaration>,
+) {
+    let declared: BTreeSet<_> =
+        desired.keys().filter_map(Fact::issuer).map(|issuer| &issuer.name).collect();
+    present.retain(|fact, _| {
+        let Some(issuer) = fact.issuer() else { return true };
+        let is_kept = declared.contains(&issuer.name) || is_preset(issuer);
+        !is_kept || desired.contains_key(fact)
+    });
+}
 
-    let change = match difference.fact.clone() {
-        Fact::Issuer(IssuerFact(issuer)) if is_declared => return PolicyChange::SetIssuer(issuer),
-        Fact::Issuer(IssuerFact(issuer)) => {
-            return PolicyChange::RemoveIssuer { name: issuer.name.clone(), force: false };
-        }
+/// Returns the step that adds a fact or changes its expiry. `new_id` is used if the step creates an
+/// identity.
+fn step_to_declare(fact: Fact, until: Timestamp, new_id: ObjectId) -> PolicyChange {
+    match fact {
+        Fact::Issuer(IssuerFact(issuer)) => PolicyChange::SetIssuer(issuer),
         Fact::Grant(identity, role, names) => {
-            let binding = Binding { identity, role, names, until };
-            return if is_declared {
-                PolicyChange::Grant(binding)
-            } else {
-                PolicyChange::Revoke(binding)
-            };
+            PolicyChange::Grant(Binding { identity, role, names, until })
         }
-        Fact::Group(name) if is_declared => {
-            return PolicyChange::Group { name, add: Vec::new(), remove: Vec::new() };
-        }
-        Fact::Member { group, member } if is_declared => {
-            return PolicyChange::Group { name: group, add: vec![member], remove: Vec::new() };
-        }
+        Fact::Group(name) => PolicyChange::Group { name, add: Vec::new(), remove: Vec::new() },
         Fact::Member { group, member } => {
-            return PolicyChange::Group { name: group, add: Vec::new(), remove: vec![member] };
+            PolicyChange::Group { name: group, add: vec![member], remove: Vec::new() }
         }
-        Fact::Identity(name) if is_declared => {
-            IdentityChange { until: Some(until), ..IdentityChange::new(name, new_id) }
-        }
-        Fact::Identity(name) | Fact::Group(name) => return PolicyChange::Remove(name),
-        Fact::Login(name, login) if is_declared => {
-            IdentityChange { add_login: Some(login), ..IdentityChange::new(name, new_id) }
+        Fact::Identity(name) => {
+            let change = IdentityChange { until: Some(until), ..IdentityChange::new(name, new_id) };
+            PolicyChange::Identity(Box::new(change))
         }
         Fact::Login(name, login) => {
-            IdentityChange { remove_login: Some(login), ..IdentityChange::new(name, new_id) }
+            let unchanged = IdentityChange::new(name, new_id);
+            PolicyChange::Identity(Box::new(IdentityChange { add_login: Some(login), ..unchanged }))
         }
-    };
-    PolicyChange::Identity(Box::new(change))
+    }
+}
+
+fn step_to_remove(fact: Fact, new_id: ObjectId) -> PolicyChange {
+    match fact {
+        Fact::Issuer(IssuerFact(issuer)) => {
+            PolicyChange::RemoveIssuer { name: issuer.name.clone(), force: false }
+        }
+        Fact::Grant(identity, role, names) => {
+            PolicyChange::Revoke(Binding { identity, role, names, until: FOREVER })
+        }
+        Fact::Identity(name) | Fact::Group(name) => PolicyChange::Remove(name),
+        Fact::Member { group, member } => {
+            PolicyChange::Group { name: group, add: Vec::new(), remove: vec![member] }
+        }
+        Fact::Login(name, login) => {
+            let mut change = IdentityChange::new(name, new_id);
+            change.remove_login = Some(login);
+            PolicyChange::Identity(Box::new(change))
+        }
+    }
 }
 
 /// Returns the identities, and the groups whose members the policy does not list.

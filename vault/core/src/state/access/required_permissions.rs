@@ -58,6 +58,7 @@ impl State {
         }
     }
 
+    /// Returns the permissions that an action on secrets or configs requires.
     fn permissions_for_secret_action(&self, action: &SecretAction) -> Vec<RequiredPermission> {
         match action {
             SecretAction::Create(class, objects) => objects
@@ -116,6 +117,7 @@ impl State {
         object_permission.into_iter().chain(self.need_for_api_secret(id)).collect()
     }
 
+    /// Returns the permissions that an action on a service or volume requires.
     fn permissions_for_service_action(&self, action: &ServiceAction) -> Vec<RequiredPermission> {
         match action {
             ServiceAction::Create(_, spec) => {
@@ -190,6 +192,8 @@ impl State {
     /// Returns the permissions required to change a service. A caller who controls what a service
     /// runs can read the secrets and configs granted to it. `use` is required even on those that
     /// the change removes, because running tasks still hold them and a rollback restores them.
+    ///
+    /// `next` returns the spec that the service would get, if there is one.
     fn permissions_to_change_service<'a>(
         &'a self,
         id: ServiceId,

@@ -43,25 +43,7 @@ impl State {
         let mut next = Acme::clone(&self.acme);
         let now = change.at;
         next.sweep(expired_by.secs());
-
-        if let ClientStep::Register { external_key, key, contacts } = &change.step {
-            let binding_key = self.acme.key(*external_key).ok_or_else(Problem::bad_binding)?;
-            if self.acme_key_status(binding_key, now) != KeyStatus::Open {
-                return Err(Problem::bad_binding());
-            }
-
-            let uses = binding_key.uses.saturating_add(1);
-            next.put_key(ExternalKey { uses, ..ExternalKey::clone(binding_key) });
-            next.put_account(Account {
-                id: change.account,
-                external_key: binding_key.id,
-                key: require_unused_key(&next, key)?,
-                contacts: contacts.clone(),
-                is_deactivated: false,
-                expiry_secs: now.secs().saturating_add(IDLE_ACCOUNT_SECS),
-            });
-            next.require_within_quotas(change.account)?;
-        }
+        self.register_if_new(&mut next, change)?;
 
         // The account may have changed its key since the manager verified the signature.
         let account = Account::clone(next.account(change.account).ok_or_else(no_account)?);
@@ -74,6 +56,29 @@ impl State {
         spent_nonces.spend(change.nonce, self.time.hold.is_some())?;
         let reply = self.apply_client_step(&mut next, account, &change.step, now)?;
         Ok(AcmeUpdate { next, key, reply })
+    }
+
+    /// Creates the account if a change is a registration, and counts the use of its external key.
+    fn register_if_new(&self, next: &mut Acme, change: &ClientChange) -> Result<(), Problem> {
+        let ClientStep::Register { external_key, key, contacts } = &change.step else {
+            return Ok(());
+        };
+        let binding_key = self.acme.key(*external_key).ok_or_else(Problem::bad_binding)?;
+        if self.acme_key_status(binding_key, change.at) != KeyStatus::Open {
+            return Err(Problem::bad_binding());
+        }
+
+        let uses = binding_key.uses.saturating_add(1);
+        next.put_key(ExternalKey { uses, ..ExternalKey::clone(binding_key) });
+        next.put_account(Account {
+            id: change.account,
+            external_key: binding_key.id,
+            key: require_unused_key(next, key)?,
+            contacts: contacts.clone(),
+            is_deactivated: false,
+            expiry_secs: change.at.secs().saturating_add(IDLE_ACCOUNT_SECS),
+        });
+        next.require_within_quotas(change.account)
     }
 
     /// Returns an account's external key, provided that the account may make requests.

@@ -31,9 +31,12 @@ impl State {
         let key = self.acme_key_of(account, now)?;
         let name = &key.spec.profile;
         let is_allowed = order.profile.as_ref().is_none_or(|requested| requested == name);
-        let Some(profile) = self.workload.profile(name).ok().filter(|_| is_allowed) else {
-            let detail = format!("this account can only use profile {name}");
-            return Err(ProblemKind::InvalidProfile.with_detail(detail));
+        let profile = match self.workload.profile(name) {
+            Ok(profile) if is_allowed => profile,
+            Ok(_) | Err(_) => {
+                let detail = format!("this account can only use profile {name}");
+                return Err(ProblemKind::InvalidProfile.with_detail(detail));
+            }
         };
 
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);

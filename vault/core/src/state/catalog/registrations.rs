@@ -12,8 +12,8 @@ use crate::catalog::registration::{
 };
 use crate::id::ObjectId;
 use crate::name::Folded;
-use crate::state::command::{Outcome, Refusal};
-use crate::state::{Stamp, State};
+use crate::state::command::Outcome;
+use crate::state::{ActionResult, Stamp, State};
 
 impl State {
     pub fn registrations(&self) -> &Registrations {
@@ -61,20 +61,12 @@ impl State {
         }
 
         let checks = owned.iter().map(|instance| instance.spec.checks.len()).sum();
+        require_at_most(INSTANCES_PER_IDENTITY_MAX, owned.len(), "instances per identity")?;
+        require_at_most(CHECKS_PER_IDENTITY_MAX, checks, "checks per identity")?;
+
         let added = usize::from(replaced.is_none());
         let total = self.registrations.len().saturating_add(added);
-        for (count, max, noun) in [
-            (owned.len(), INSTANCES_PER_IDENTITY_MAX, "instances per identity"),
-            (checks, CHECKS_PER_IDENTITY_MAX, "checks per identity"),
-            (total, INSTANCES_MAX, "registered instances"),
-        ] {
-            if count > max {
-                let text = format!("at most {max} {noun} are allowed: deregister some first");
-                return Err(RefusalKind::Full.with_message(text));
-            }
-        }
-
-        Ok(())
+        require_at_most(INSTANCES_MAX, total, "registered instances")
     }
 
     pub(in crate::state) fn needs_of_registration(
@@ -96,7 +88,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         action: RegistrationAction,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         match action {
             RegistrationAction::Register(mut new) => {
                 self.require_registrable(&new)?;
@@ -148,6 +140,14 @@ impl State {
 
 fn to_register(instance: &Registration) -> RequiredPermission {
     RequiredPermission::new(Verb::Register, Kind::Service, instance.spec.service.as_str())
+}
+
+fn require_at_most(max: usize, count: usize, noun: &str) -> Result<(), AccessRefusal> {
+    if count > max {
+        let text = format!("at most {max} {noun} are allowed: deregister some first");
+        return Err(RefusalKind::Full.with_message(text));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

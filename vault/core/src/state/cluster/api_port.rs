@@ -39,11 +39,10 @@ impl State {
         if self.api_secrets().all(|api_secret| api_secret != secret.id) {
             return self.refuse_client_secret(secret);
         }
-        let text = format!(
+        Err(invalid(format!(
             "secret '{}' is in use by the API port. First run: coffer cluster update --api-cert none",
             secret.name
-        );
-        Err(invalid(text))
+        )))
     }
 
     /// Rejects a certificate whose secrets were removed after they were looked up.

@@ -1,16 +1,16 @@
 //! Applies scheduled backup actions.
 
 use crate::cluster::backups::BackupChange;
-use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::command::{ObjectKind, Outcome};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State};
+use crate::state::{ActionResult, Stamp, State};
 
 impl State {
     pub(in crate::state) fn backup(
         &mut self,
         stamp: &mut Stamp,
         step: BackupChange,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let event = match &step {
             BackupChange::Set(_) => Some("default"),
             BackupChange::Request(_) => None,

@@ -12,7 +12,7 @@ use crate::node::Role;
 use crate::state::command::{ObjectKind, Outcome, Refusal};
 use crate::state::event::EventAction;
 use crate::state::table::LookupError;
-use crate::state::{Stamp, State, not_found};
+use crate::state::{ActionResult, Stamp, State, not_found};
 use crate::time::Timestamp;
 
 /// All retained tokens, keyed by ID.
@@ -115,7 +115,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         new: NewToken,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let NewToken { id, role, digest, ttl_secs, uses_max, returning } = new;
         let is_taken = self.tokens.get(id).is_some() || self.tokens.with_digest(&digest).is_some();
         if is_taken {
@@ -132,7 +132,7 @@ impl State {
             role,
             digest,
             created_at: stamp.at,
-            expires_at: ttl_secs.map(|secs| stamp.at.plus(secs.saturating_mul(1_000_000_000))),
+            expires_at: ttl_secs.map(|secs| stamp.at.plus_secs(secs)),
             uses_max,
             uses: 0,
             used_at: None,
@@ -149,7 +149,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: TokenId,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let token = self.tokens.get(id).ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
         if token.revoked_at.is_none() {
             let revoked = Token { revoked_at: Some(stamp.at), ..Token::clone(token) };

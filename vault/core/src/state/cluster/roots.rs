@@ -1,7 +1,6 @@
 //! Applies the steps of a root CA rotation. A step takes effect only if the rotation ID and phase
 //! that it expects match the current ones.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_pki::root::key_digest;
@@ -20,7 +19,7 @@ use crate::keys::seal::{Epoch, Sealed};
 use crate::node::{KeyPin, Node, NodeStatus, Role};
 use crate::state::command::{ObjectKind, Outcome, Refusal};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State};
+use crate::state::{ActionResult, Stamp, State};
 
 impl From<AbortError> for RootRefusal {
     fn from(error: AbortError) -> Self {
@@ -39,7 +38,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         step: RotationStep,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         // Advance the workload index to wake the leader and the nodes that take part in the
         // rotation.
         self.workload_index = stamp.index;
@@ -91,6 +90,7 @@ impl State {
         if change.rotation.id == id { Ok(change) } else { Err(RootRefusal::OutOfStep.into()) }
     }
 
+    /// Starts a rotation to a new root, and records the certificates that were issued for it.
     fn begin_root_rotation(&mut self, stamp: &Stamp, new: BeginRotation) -> Result<(), Refusal> {
         self.refuse_old_keys(&new.key)?;
 
@@ -146,11 +146,7 @@ impl State {
 
     /// Asks one node to renew its key and certificate. The request stays pending until a new
     /// certificate is issued.
-    pub(in crate::state) fn request_renewal(
-        &mut self,
-        stamp: &Stamp,
-        id: NodeId,
-    ) -> Result<Outcome, Refusal> {
+    pub(in crate::state) fn request_renewal(&mut self, stamp: &Stamp, id: NodeId) -> ActionResult {
         self.require_node(id)?;
         self.workload_index = stamp.index;
         Ok(self.request_renewals(stamp, &[id]))
@@ -168,7 +164,7 @@ impl State {
     /// Records the latest phase of the current rotation that a node has acknowledged. A late or
     /// duplicate acknowledgment has no effect, and one for a phase that has not started is
     /// rejected.
-    fn acknowledge(&mut self, id: NodeId, ack: Ack) -> Result<Outcome, Refusal> {
+    fn acknowledge(&mut self, id: NodeId, ack: Ack) -> ActionResult {
         let rotation = self.root_change_mut(ack.rotation)?.rotation;
         if Some(ack) > rotation.expected_ack() {
             return Err(RootRefusal::OutOfStep.into());
@@ -244,6 +240,7 @@ impl State {
             cluster.roots.links.truncate(LINKS_MAX);
         }
 
+        // For exposure reports, the old root counts as replaced only if its key is denied.
         self.pending_actions.token_changed();
         self.track_replacement(ClusterKey::WorkerToken);
         self.track_replacement(ClusterKey::ManagerToken);
@@ -312,27 +309,9 @@ impl State {
         now_secs: u64,
     ) -> Option<RotationEvaluation<NodeId>> {
         let change = self.cluster.as_ref()?.roots.change.as_ref()?;
+        let nodes = self.nodes.values().map(|node| (node.id, progress_of(node, leader, now_secs)));
+        let outlook = change.rotation.evaluate(&nodes.collect(), &change.options, now_secs);
 
-        let is_online = |node: &Node| node.status == NodeStatus::Ready || Some(node.id) == leader;
-
-        let mut nodes = BTreeMap::new();
-        for node in self.nodes.values() {
-            let rank = match node.role {
-                Role::Manager if Some(node.id) == leader => RenewalRank::Leader,
-                Role::Manager => RenewalRank::Manager,
-                Role::Worker => RenewalRank::Worker,
-            };
-            let progress = NodeProgress {
-                rank,
-                seen_secs: if is_online(node) { now_secs } else { node.trust.last_seen_secs },
-                issuer: node.trust.issuer,
-                requested_secs: node.trust.renewal_requested_secs,
-                ack: node.trust.ack,
-            };
-            nodes.insert(node.id, progress);
-        }
-
-        let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);
         let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
         let is_finishing = matches!(outlook.step, rotation::RotationAction::Finish(_));
         if !is_finishing || now_secs >= deadline_secs {
@@ -344,7 +323,7 @@ impl State {
         // manager is down, because peer keys cannot be rotated until it is back.
         let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
         let mut missing = Vec::new();
-        for node in self.nodes.values().filter(|node| is_online(node)) {
+        for node in self.nodes.values().filter(|node| is_online(node, leader)) {
             let has_old_peer_key = are_all_up && node.raft_peer.is_changing_key();
             if node.pins.len() > 1 || has_old_peer_key {
                 missing.push(node.id);
@@ -362,4 +341,22 @@ fn deny_root_key(roots: &mut Roots, certificate: &str) {
     roots.denied.push(KeyPin(*digest.bytes()));
     let surplus = roots.denied.len().saturating_sub(DENIED_MAX);
     roots.denied.drain(..surplus);
+}
+
+fn is_online(node: &Node, leader: Option<NodeId>) -> bool {
+    node.status == NodeStatus::Ready || Some(node.id) == leader
+}
+
+fn progress_of(node: &Node, leader: Option<NodeId>, now_secs: u64) -> NodeProgress {
+    NodeProgress {
+        rank: match node.role {
+            Role::Manager if Some(node.id) == leader => RenewalRank::Leader,
+            Role::Manager => RenewalRank::Manager,
+            Role::Worker => RenewalRank::Worker,
+        },
+        seen_secs: if is_online(node, leader) { now_secs } else { node.trust.last_seen_secs },
+        issuer: node.trust.issuer,
+        requested_secs: node.trust.renewal_requested_secs,
+        ack: node.trust.ack,
+    }
 }

@@ -16,8 +16,8 @@ use crate::secret::trash::DeletedSecret;
 use crate::secret::{Class, Meta, Secret};
 use crate::service::Service;
 use crate::service::task::Task;
-use crate::state::command::{Action, ClusterAction, NodeAction, Outcome, Refusal};
-use crate::state::{Stamp, State, invalid};
+use crate::state::command::{Action, ClusterAction, NodeAction, Outcome};
+use crate::state::{ActionResult, Stamp, State, invalid};
 use crate::time::Timestamp;
 
 /// A function that receives a credential's expiry and its description, and returns the new expiry.
@@ -155,7 +155,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         change: TimeChange,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         match change {
             TimeChange::Tick { lead_ns, compares_states: _ } => {
                 self.time.record_lead(self.clock, lead_ns);
@@ -185,12 +185,13 @@ impl State {
     /// Requests new certificates in place of those that are not valid yet, because the clock that
     /// issued them has since been set back.
     fn replace_future_certificates(&mut self, stamp: &Stamp, now: Timestamp) {
-        let is_future = |node: &&Arc<Node>| {
-            node.trust.renewal_requested_secs.is_none()
-                && Validity::from_first_certificate(node.certificate.as_bytes())
-                    .is_some_and(|validity| validity.not_before_secs > now.secs())
-        };
-        let nodes: Vec<_> = self.nodes.values().filter(is_future).map(|node| node.id).collect();
+        let mut nodes = Vec::new();
+        for node in self.nodes.values().filter(|node| node.trust.renewal_requested_secs.is_none()) {
+            let validity = Validity::from_first_certificate(node.certificate.as_bytes());
+            if validity.is_some_and(|validity| validity.not_before_secs > now.secs()) {
+                nodes.push(node.id);
+            }
+        }
         if !nodes.is_empty() {
             self.request_renewals(stamp, &nodes);
             self.workload_index = self.index;
@@ -365,7 +366,7 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
 
         if let Some(rotation) = lifecycle.rotation.as_mut().map(Arc::make_mut) {
             // The next round is never more than one interval away.
-            let latest = rewind.to.plus(Timestamp::from_secs(rotation.schedule.every_secs).nanos());
+            let latest = rewind.to.plus_secs(rotation.schedule.every_secs);
             rotation.next_at = rotation.next_at.min(latest);
             rotation.step_at = rewind.adjust_event_time(rotation.step_at);
             rotation.last_at = rotation.last_at.map(|time| rewind.adjust_event_time(time));

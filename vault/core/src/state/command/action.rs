@@ -253,6 +253,7 @@ impl Action {
 }
 
 impl SecretAction {
+    /// Returns the version numbers that the action names, in the order of its objects.
     fn versions(&self) -> Vec<u32> {
         match self {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.number).collect(),

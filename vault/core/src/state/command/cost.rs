@@ -57,15 +57,16 @@ impl State {
                 | SecretAction::DestroyVersion(..)
                 | SecretAction::EndCanary(_),
             ) => values_cost(),
+            Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
+            Action::Secret(SecretAction::Trash(change)) => change.ids.len(),
+            Action::Secret(SecretAction::Consul(action)) => self.cost_of_keys(action),
+            Action::Secret(SecretAction::Copy(..)) => growth_cost(),
+
             Action::Acme(AcmeAction::Client(change)) => match &change.step {
                 ClientStep::Order(_, order) => order.identifiers.len(),
                 ClientStep::Finalize { record, .. } => record.request.names.len(),
                 _ => 1,
             },
-            Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
-            Action::Secret(SecretAction::Trash(change)) => change.ids.len(),
-            Action::Secret(SecretAction::Consul(action)) => self.cost_of_keys(action),
-            Action::Secret(SecretAction::Copy(..)) => growth_cost(),
             // A registration is compared with all of its owner's instances.
             Action::Service(ServiceAction::Registration(_)) => {
                 INSTANCES_PER_IDENTITY_MAX / ITEMS_PER_UNIT
@@ -83,6 +84,7 @@ impl State {
                     reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
                 sum(held_counts.map(|count| (count / ITEMS_PER_UNIT).max(1)))
             }
+
             // The work for these is hard to predict, so they get the maximum cost.
             Action::Secret(
                 SecretAction::Batch(_)

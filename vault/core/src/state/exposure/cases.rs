@@ -11,10 +11,10 @@ use crate::id::ObjectId;
 use crate::kv::KvAction;
 use crate::limits::{CASE_EXTRA_ITEMS_MAX, CASES_MAX, TEAM_CASE_ITEMS_MAX, TEAM_CASES_MAX};
 use crate::secret::fields::Form;
-use crate::secret::rotation::{RotationAction, RotationChange, RoundStep};
+use crate::secret::rotation::{Rotation, RotationAction, RotationChange, RoundStep};
 use crate::secret::{Class, Secret, VersionRef};
 use crate::state::command::{Action, Outcome, Refusal, SecretAction};
-use crate::state::{Stamp, State, invalid};
+use crate::state::{ActionResult, Stamp, State, invalid};
 use crate::time::Timestamp;
 use crate::words::truncated_list;
 
@@ -83,7 +83,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         action: CaseAction,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         match action {
             CaseAction::Open { subject, since, note } => {
                 self.open_case(stamp, subject, since, note)?;
@@ -279,25 +279,11 @@ impl State {
     ) -> Result<(), Refusal> {
         let (case, item) = self.open_item(number, key)?;
         let name = item.name();
-        let secret = item.secret().and_then(|id| self.secrets().get(id));
-        let Some((id, rotation)) = secret.and_then(|secret| Some((secret.id, secret.rotation()?)))
-        else {
-            return Err(invalid(format!("{name} has no rotation schedule")));
-        };
-
-        // A schedule or a job that the subject has changed could leak the new value.
-        let mut dependencies = vec![format!("schedule:{name}")];
-        dependencies.extend(rotation.schedule.job.iter().map(|job| format!("service:{job}")));
-        for dependency in dependencies {
-            if case.items.get(dependency.as_str()).is_some_and(|item| !item.state.is_closed()) {
-                return Err(invalid(format!(
-                    "the rounds of {name} depend on {dependency}, which the subject changed. Review it, and then run: coffer exposure adopt case:{number} {dependency}"
-                )));
-            }
-        }
-        if rotation.paused_index.is_some() {
-            return Err(invalid(format!("the schedule of {name} is paused. See: coffer status")));
-        }
+        let no_schedule = || invalid(format!("{name} has no rotation schedule"));
+        let id = item.secret().ok_or_else(no_schedule)?;
+        let rotation = self.secrets().get(id).and_then(|secret| secret.rotation());
+        let rotation = rotation.ok_or_else(no_schedule)?;
+        require_usable_schedule(case, item, rotation)?;
 
         // Repeating the request while its rounds are running does not add more.
         let rounds_left =
@@ -524,4 +510,25 @@ impl State {
 
 fn no_case(number: u64) -> Refusal {
     RefusalKind::NotFound.with_message(format!("case {number} is closed, or does not exist")).into()
+}
+
+/// Rejects rounds for an item if its schedule is paused, or cannot be trusted yet.
+fn require_usable_schedule(case: &Case, item: &Item, rotation: &Rotation) -> Result<(), Refusal> {
+    let name = item.name();
+    let number = case.number;
+
+    // A schedule or a job that the subject has changed could leak the new value.
+    let mut dependencies = vec![format!("schedule:{name}")];
+    dependencies.extend(rotation.schedule.job.iter().map(|job| format!("service:{job}")));
+    for dependency in dependencies {
+        if case.items.get(dependency.as_str()).is_some_and(|item| !item.state.is_closed()) {
+            return Err(invalid(format!(
+                "the rounds of {name} depend on {dependency}, which the subject changed. Review it, and then run: coffer exposure adopt case:{number} {dependency}"
+            )));
+        }
+    }
+    if rotation.paused_index.is_some() {
+        return Err(invalid(format!("the schedule of {name} is paused. See: coffer status")));
+    }
+    Ok(())
 }

@@ -93,23 +93,20 @@ impl State {
         }
 
         let mut leftovers = self.leftovers_under_any_name(subject, now);
-        let Subject::Token(id, owner) = subject else { return leftovers };
+        let Subject::Token(token, owner) = subject else { return leftovers };
 
         let workloads = reach.workloads();
-        let token = format!("token {id}");
         leftovers.retain(|leftover| match &leftover.creation {
+            // A service counts only while the token's route to it is still open.
             Creation::Service(id) => {
                 workloads.get(&Some(*id)).is_some_and(|route| route.span.until == FOREVER)
             }
             // An admin's token may have made another token for its own identity.
             Creation::Delegation(..) if reach.cluster.is_some() => true,
-            Creation::Delegation(name, delegation) => match self.policy.author_of(name, delegation)
-            {
-                Some(Author { name, credential: Some(used), .. }) if name == owner => {
-                    used.to_string() == token
-                }
-                Some(_) | None => true,
-            },
+            Creation::Delegation(name, delegation) => {
+                let author = self.policy.author_of(name, delegation);
+                author.is_none_or(|author| !used_other_credential(author, owner, token))
+            }
             Creation::Schedule(_) | Creation::JoinToken(_) | Creation::AcmeKey(_) => true,
         });
         leftovers
@@ -414,4 +411,10 @@ impl State {
         }
         self.set_policy(next);
     }
+}
+
+/// Returns whether an author is a token's owner, and is known to have logged in another way.
+fn used_other_credential(author: &Author, owner: &IdentityName, token: &str) -> bool {
+    let Some(credential) = &author.credential else { return false };
+    author.name == *owner && credential.to_string() != format!("token {token}")
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::variables::variable_sources;
 use crate::access::{
-    self, Author, Delegation, FOREVER, IdentityName, Kind, Login, Names, Policy, Verb,
+    self, Author, Delegation, FOREVER, Identity, IdentityName, Kind, Login, Names, Policy, Verb,
 };
 use crate::exposure::{Link, Party, RemovedNode, RestoreGap, Span, Target, Workload};
 use crate::id::{NodeId, ServiceId};
@@ -304,25 +304,28 @@ fn identity_links(policy: &Policy, name: &IdentityName) -> LinkSet {
 
     // A group has no groups or tokens of its own.
     let Some(identity) = identity else { return links };
-    let through = |group: &IdentityName| Target::Through(Party::Identity(group.clone()));
-    for group in &identity.groups {
-        add(&party, through(group), FOREVER);
+    for (group, until) in memberships(identity) {
+        add(&party, Target::Through(Party::Identity(group)), until);
     }
-    if identity.logins.iter().any(|login| matches!(login, Login::User(..))) {
-        let [socket_group, _] = IdentityName::built_in();
-        add(&party, through(&socket_group), FOREVER);
-    }
-    // A provider's groups last only as long as the session that they came with.
-    for session in &identity.sessions {
-        for group in &session.groups {
-            add(&party, through(group), session.until);
-        }
-    }
-
     for token in &identity.tokens {
         let id = token.digest.to_string().into();
         add(&Party::Token(id), Target::Through(party.clone()), token.until);
     }
 
     links
+}
+
+/// Returns the groups that an identity is in, each with the time at which it leaves.
+fn memberships(identity: &Identity) -> Vec<(IdentityName, Timestamp)> {
+    let mut groups: Vec<_> = identity.groups.iter().map(|group| (group.clone(), FOREVER)).collect();
+    if identity.logins.iter().any(|login| matches!(login, Login::User(..))) {
+        let [socket_group, _] = IdentityName::built_in();
+        groups.push((socket_group, FOREVER));
+    }
+
+    // A provider's groups last only as long as the session that they came with.
+    for session in &identity.sessions {
+        groups.extend(session.groups.iter().map(|group| (group.clone(), session.until)));
+    }
+    groups
 }

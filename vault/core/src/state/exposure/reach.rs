@@ -89,17 +89,22 @@ impl State {
             }
         }
 
-        // After a restore, any value from before the end of the gap may have been exposed.
-        if let Some(gap) = &self.exposure.gap
-            && gap.acceptance.is_none()
-            && since <= gap.span.until
-        {
-            let text = format!("{UNSURE}: it existed between the backup and the restore");
-            let reason = Reason { text, mentions: Vec::new(), is_gap: true, is_unsure: true };
-            let span = Span::new(Timestamp::default(), gap.span.until);
-            reach.gap = Some(Route { span, reason: Arc::new(reason) });
-        }
+        reach.gap = self.route_through_gap(since);
         reach
+    }
+
+    /// Returns the route through a restore's gap, unless an admin has accepted it or it ended
+    /// before `since`. Any value from before the end of the gap may have been exposed.
+    fn route_through_gap(&self, since: Timestamp) -> Option<Route> {
+        let gap = self.exposure.gap.as_ref()?;
+        if gap.acceptance.is_some() || gap.span.until < since {
+            return None;
+        }
+
+        let text = format!("{UNSURE}: it existed between the backup and the restore");
+        let reason = Reason { text, mentions: Vec::new(), is_gap: true, is_unsure: true };
+        let span = Span::new(Timestamp::default(), gap.span.until);
+        Some(Route { span, reason: Arc::new(reason) })
     }
 }
 
@@ -263,6 +268,7 @@ impl Reach {
     fn candidates(&self, sighting: &Sighting) -> Vec<Candidate<'_>> {
         let name = &*sighting.name;
         let period = sighting.span;
+        // A merged sighting has no ID, and only the common prefix of its names.
         let Some(id) = sighting.secret else {
             let routes = self.routes_to_prefix(name.to_ascii_lowercase());
             return routes.map(|route| Candidate { route, period, doubt: Some(MERGED) }).collect();

@@ -120,6 +120,7 @@ impl State {
         }
         entries.extend(stored.into_values().map(|item| self.vanished(item, now)));
 
+        // Remedies refer to an open case by its number, and otherwise to the subject.
         let reference =
             open_case.map_or_else(|| quoted(&title), |case| format!("case:{}", case.number));
         for entry in &mut entries {
@@ -173,9 +174,9 @@ impl State {
 
     /// Returns the changes that bring an open case up to date with its report.
     ///
-    /// A writer who guesses an exposed value makes a duplicate, and can count the log entries
-    /// between her own. So the caller decides how many entries duplicates get, whether or not there
-    /// are any.
+    /// An attacker can test a guess at an exposed value by writing it to a secret, which makes a
+    /// duplicate, and then counting log entries. `duplicates` therefore fixes the number of entries
+    /// that are used for duplicates, whether or not there are any.
     pub fn case_steps(
         &self,
         report: &Report,
@@ -193,26 +194,12 @@ impl State {
         }
         let is_finished = items.iter().all(|item| item.state.is_closed());
 
-        // An item that is not stored yet has the index 0.
-        let capacity = self.item_limit(case).saturating_sub(case.items.len());
-        let new = items.iter().copied().filter(|item| item.index == 0).take(capacity);
-        let changed = items
-            .iter()
-            .copied()
-            .filter(|item| case.items.get(&item.key).is_some_and(|old| **old != **item));
-        let records_duplicates = is_finished || duplicates == Duplicates::All;
-        let (recorded, mut deferred): (Vec<_>, Vec<_>) = changed
-            .chain(new)
-            .cloned()
-            .partition(|item| records_duplicates || item.kind != ItemKind::Duplicate);
-
-        let batches = recorded.chunks(CASE_BATCH_MAX);
-        let mut steps: Vec<_> =
-            batches.map(|items| CaseAction::Record(case.number, items.to_vec())).collect();
-        if duplicates == Duplicates::OneEntry && !is_finished && !case.is_by_team {
-            deferred.truncate(CASE_BATCH_MAX);
-            steps.push(CaseAction::Record(case.number, deferred));
-        }
+        let mut steps = if is_finished || case.is_by_team {
+            // Nothing can be left for later if the case closes, and a team's has no duplicates.
+            self.record_steps(case, &items, Duplicates::All)
+        } else {
+            self.record_steps(case, &items, duplicates)
+        };
 
         let due = items.iter().filter(|item| self.round_change(item, now).is_some());
         steps.extend(due.map(|item| CaseAction::StartRound(case.number, item.key.to_string())));
@@ -220,6 +207,35 @@ impl State {
             steps.push(CaseAction::Close(case.number));
         }
         steps
+    }
+
+    /// Returns the steps that store a case's changed items, and as many new ones as fit.
+    fn record_steps(
+        &self,
+        case: &Case,
+        items: &[&Item],
+        duplicates: Duplicates,
+    ) -> Vec<CaseAction> {
+        let items = items.iter().copied();
+        let changed = items.clone().filter(|item| {
+            case.items.get(&item.key).is_some_and(|stored| stored.as_ref() != *item)
+        });
+        // An item that is not stored yet has the index 0.
+        let capacity = self.item_limit(case).saturating_sub(case.items.len());
+        let new = items.filter(|item| item.index == 0).take(capacity);
+
+        let mut recorded: Vec<_> = changed.chain(new).cloned().collect();
+        let mut deferred = Vec::new();
+        if duplicates != Duplicates::All {
+            deferred.extend(recorded.extract_if(.., |item| item.kind == ItemKind::Duplicate));
+        }
+
+        let mut batches: Vec<_> = recorded.chunks(CASE_BATCH_MAX).map(Vec::from).collect();
+        if duplicates == Duplicates::OneEntry {
+            deferred.truncate(CASE_BATCH_MAX);
+            batches.push(deferred);
+        }
+        batches.into_iter().map(|batch| CaseAction::Record(case.number, batch)).collect()
     }
 
     /// Returns whether a round that the case has asked for is running, or about to start.

@@ -46,15 +46,10 @@ impl Permissions {
 
         let mut found = self.matching_subjects(state, reference);
         if found.len() > 1 {
-            let choices: Vec<_> = found
-                .iter()
-                .take(CHOICES_NAMED)
-                .map(|subject| state.describe_choice(subject))
-                .collect();
-            return Err(invalid(format!(
-                "this name is ambiguous. Use one of: {}",
-                choices.join(", ")
-            )));
+            let named = found.iter().take(CHOICES_NAMED);
+            let choices: Vec<_> = named.map(|subject| state.describe_choice(subject)).collect();
+            let text = format!("this name is ambiguous. Use one of: {}", choices.join(", "));
+            return Err(invalid(text));
         }
         if let Some(subject) = found.pop_first() {
             return Ok(subject);
@@ -63,15 +58,13 @@ impl Permissions {
         // Identities and tokens were not searched without this permission, so do not deny that one
         // exists.
         self.require_some(Verb::See, Kind::Access)?;
-        let hint = state.exposure.gap.as_ref().map(|gap| {
-            format!(
-                ". Note that {}. For an identity from that time, write identity:NAME",
-                gap.describe()
-            )
+
+        let hint = state.exposure.gap.as_ref().map_or_default(|gap| {
+            let gap = gap.describe();
+            format!(". Note that {gap}. For an identity from that time, write identity:NAME")
         });
         Err(RefusalKind::NotFound.with_message(format!(
-            "no identity, token or node with this name exists or is known to have had access. For a leaked value, write SECRET@current or SECRET@VERSION{}",
-            hint.unwrap_or_default()
+            "no identity, token or node with this name exists or is known to have had access. For a leaked value, write SECRET@current or SECRET@VERSION{hint}"
         )).into())
     }
 

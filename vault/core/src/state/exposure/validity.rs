@@ -44,7 +44,7 @@ impl State {
             dates.push(Timestamp::from_secs(record.expiry_secs.saturating_add(1)));
         }
         for rotation in self.scheduled_secrets().filter_map(|secret| secret.rotation()) {
-            dates.push(rotation.step_at.plus(CASE_PATIENCE_SECS * 1_000_000_000));
+            dates.push(rotation.step_at.plus_secs(CASE_PATIENCE_SECS));
         }
 
         let until = first_after(&dates, now);

@@ -101,6 +101,48 @@ impl SecretItems {
         item.versions.push(number);
         item.fingerprints.extend(fingerprints);
     }
+
+    /// Adds a version if its value, or one of its fields, is known to have leaked.
+    fn add_if_leaked(&mut self, secret: &Secret, version: &Version, leaked: &Leaked) {
+        if self.exposed.as_ref().is_some_and(|item| item.versions.contains(&version.number)) {
+            return;
+        }
+
+        // Unrelated secrets can share a portable fingerprint. Such a match goes into a separate
+        // item, because what a team sees must not depend on the values of other teams.
+        let fingerprints = version.form.fingerprints();
+        let (portable, related): (Vec<_>, Vec<_>) = fingerprints
+            .iter()
+            .filter_map(|&part| Some((part, self.source_of(secret, part, leaked)?)))
+            .partition(|(part, _)| part.is_portable());
+
+        // Prefer a source that is more than a restore's gap, and then a match of the whole value.
+        let best =
+            related.iter().min_by_key(|(part, source)| (source.reason.is_gap, !part.is_whole()));
+        if let Some((best, source)) = best {
+            let matched: Vec<_> = related.iter().map(|(part, _)| *part).collect();
+            // If the whole value leaked, so did each of its fields.
+            let parts = if best.is_whole() { fingerprints } else { &matched };
+            let reason = explain(secret, version, *best, source);
+            self.add(secret, ItemKind::Secret, reason, version.number, parts);
+        } else if let Some((first, source)) = portable.first() {
+            let matched: Vec<_> = portable.iter().map(|(part, _)| *part).collect();
+            let reason = explain(secret, version, *first, source);
+            self.add(secret, ItemKind::Duplicate, reason, version.number, &matched);
+        }
+    }
+
+    /// Returns where a fingerprint of this secret leaked, if it did.
+    fn source_of(&self, secret: &Secret, part: Fingerprint, leaked: &Leaked) -> Option<Source> {
+        if let Some(source) = leaked.source(part) {
+            return Some(source.clone());
+        }
+
+        // A copy's later versions do not have the fingerprints of its source, so also compare them
+        // with the versions of this secret that are already known to be exposed.
+        let item = self.exposed.as_ref().filter(|item| item.fingerprints.contains(&part))?;
+        Some(Source { name: secret.name.shared(), reason: Arc::clone(&item.reason) })
+    }
 }
 
 impl State {
@@ -118,7 +160,25 @@ impl State {
             secrets.push((&deleted.secret, SecretItems::default()));
         }
 
-        // A value may also have been within reach under an earlier name, or in another secret.
+        self.add_past_sightings(reach, &mut leaked);
+
+        // Values that the case has recorded stay exposed, unless they depended on a gap that no
+        // longer counts.
+        let recorded = case.iter().flat_map(|case| case.items.values());
+        for item in recorded.filter(|item| reach.has_gap() || !item.reason.is_gap) {
+            leaked.add(&item.fingerprints, &item.scope, &item.reason);
+        }
+
+        // Then add every other version that has one of those fingerprints.
+        leaked.sort();
+        secrets
+            .into_iter()
+            .flat_map(|(secret, items)| follow_values(secret, items, &leaked))
+            .collect()
+    }
+
+    /// Adds the values that were within reach under an earlier name, or in another secret.
+    fn add_past_sightings(&self, reach: &Reach, leaked: &mut Leaked) {
         for (fingerprint, sightings) in &self.exposure.sightings.past {
             let covered = sightings
                 .iter()
@@ -132,18 +192,6 @@ impl State {
                 leaked.add(&[*fingerprint], &name, &reason);
             }
         }
-
-        let recorded = case.iter().flat_map(|case| case.items.values());
-        for item in recorded.filter(|item| reach.has_gap() || !item.reason.is_gap) {
-            leaked.add(&item.fingerprints, &item.scope, &item.reason);
-        }
-
-        // Then add every other version that has one of those fingerprints.
-        leaked.sort();
-        secrets
-            .into_iter()
-            .flat_map(|(secret, items)| follow_values(secret, items, &leaked))
-            .collect()
     }
 
     /// Returns the items for a secret's versions that the subject could reach, and adds their
@@ -189,13 +237,7 @@ impl State {
             // It is no longer known when the version was current, so assume the whole period.
             let created_at = destroyed.get(&number).copied().unwrap_or_default();
             let span = Span { is_merged: true, ..Span::since(created_at.min(self.clock)) };
-            // The secret may have been renamed since.
-            let parts = secret.versions.iter().flat_map(|version| version.form.fingerprints());
-            let past = parts.filter_map(|part| self.exposure.sightings.past.get(part)).flatten();
-            let names = past
-                .filter(|sighting| sighting.secret == Some(secret.id))
-                .map(|sighting| Arc::clone(&sighting.name));
-            names.chain([secret.name.shared()]).map(move |name| Sighting {
+            self.names_ever_used(secret).map(move |name| Sighting {
                 secret: Some(secret.id),
                 name,
                 versions: number..=number,
@@ -203,6 +245,14 @@ impl State {
                 current: Some(span),
             })
         })
+    }
+
+    /// Returns the names that a secret had before it was renamed, and then its present name.
+    fn names_ever_used<'a>(&'a self, secret: &'a Secret) -> impl Iterator<Item = Arc<str>> {
+        let parts = secret.versions.iter().flat_map(|version| version.form.fingerprints());
+        let past = parts.filter_map(|part| self.exposure.sightings.past.get(part)).flatten();
+        let own = past.filter(|sighting| sighting.secret == Some(secret.id));
+        own.map(|sighting| Arc::clone(&sighting.name)).chain([secret.name.shared()])
     }
 
     /// Returns the state of a secret's item, apart from people's decisions.
@@ -239,7 +289,8 @@ impl State {
         }
     }
 
-    /// Returns the holders of an item's versions, each after the name of its service or volume.
+    /// Returns the holders of an item's versions, each paired with the name of its service or
+    /// volume.
     pub(super) fn exposed_holders(&self, id: ObjectId, item: &Item) -> Vec<(String, Holder)> {
         // Most secrets have no holders, and listing holders is expensive.
         if self.held_counts(id).next().is_none() && self.consumed_versions(id).next().is_none() {
@@ -277,6 +328,7 @@ impl State {
     pub(super) fn next_step(&self, item: &Item) -> NextStep {
         let secret = item.secret().and_then(|id| self.of_class(Class::Secret).get(id));
         let is_exposed = item.state == ItemState::Exposed;
+        // The count is `None` until rounds are requested.
         let has_had_rounds = item.rounds_left == Some(0);
 
         if let Some(secret) = secret
@@ -312,43 +364,10 @@ impl State {
     }
 }
 
-/// Adds the versions that have a leaked value to a secret's items, and returns those.
+/// Adds the versions that have a leaked value to a secret's items, and returns all of the items.
 fn follow_values(secret: &Secret, mut items: SecretItems, leaked: &Leaked) -> Vec<Item> {
     for version in &secret.versions {
-        let exposed = items.exposed.as_ref();
-        if exposed.is_some_and(|item| item.versions.contains(&version.number)) {
-            continue;
-        }
-
-        let fingerprints = version.form.fingerprints();
-        let mut matches = Vec::new();
-        for &part in fingerprints {
-            if let Some(source) = leaked.source(part) {
-                matches.push((part, source.clone()));
-            } else if let Some(item) = exposed.filter(|item| item.fingerprints.contains(&part)) {
-                // A copy's later versions do not have the fingerprints of its source.
-                let reason = Arc::clone(&item.reason);
-                matches.push((part, Source { name: secret.name.shared(), reason }));
-            }
-        }
-
-        // Unrelated secrets can share a portable fingerprint. Such a match goes into a separate
-        // item, because what a team sees must not depend on the values of other teams.
-        let (portable, related): (Vec<_>, Vec<_>) =
-            matches.into_iter().partition(|(part, _)| part.is_portable());
-        // Prefer a source that is more than a restore's gap, and then a match of the whole value.
-        let best =
-            related.iter().min_by_key(|(part, source)| (source.reason.is_gap, !part.is_whole()));
-        if let Some((best, source)) = best {
-            let parts: Vec<_> = related.iter().map(|(part, _)| *part).collect();
-            let parts = if best.is_whole() { fingerprints } else { &parts };
-            let reason = explain(secret, version, *best, source);
-            items.add(secret, ItemKind::Secret, reason, version.number, parts);
-        } else if let Some((first, source)) = portable.first() {
-            let parts: Vec<_> = portable.iter().map(|(part, _)| *part).collect();
-            let reason = explain(secret, version, *first, source);
-            items.add(secret, ItemKind::Duplicate, reason, version.number, &parts);
-        }
+        items.add_if_leaked(secret, version, leaked);
     }
 
     // A version that is known to be exposed is not listed again for the gap.

@@ -33,11 +33,12 @@ impl State {
         }
         secret.meta.created_at = secret.meta.created_at.min(origin.created_at);
 
-        // The writer controls the secret's own rules, but must not escape those of the mount.
+        // The writer controls the secret's own rules, but must not escape those of the mount. A
+        // lifetime of 0 means that the mount sets no limit.
         let mount = self.mount_of(Class::Secret, secret);
         let lifetime_secs =
             mount.map(|mount| mount.rules.delete_after_secs).filter(|secs| *secs > 0);
-        let latest = lifetime_secs.map(|secs| self.clock.plus(secs.saturating_mul(1_000_000_000)));
+        let latest = lifetime_secs.map(|secs| self.clock.plus_secs(secs));
         let deleted_at = origin.deleted_at.into_iter().chain(latest).min();
         secret.change_lifecycle(|lifecycle| match deleted_at {
             Some(deleted_at) => lifecycle.deleted.insert(number, deleted_at),

@@ -9,7 +9,7 @@ use crate::name::Folded;
 use crate::secret::lifecycle::WriteRules;
 use crate::secret::{Class, Secret, VersionLimit};
 use crate::state::command::{Outcome, Refusal};
-use crate::state::{Stamp, State};
+use crate::state::{ActionResult, Stamp, State};
 
 impl State {
     /// Returns the mounts that have a record.
@@ -81,7 +81,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         change: MountChange,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let MountChange { name, is_new, description, rules, refresh_secs } = change;
         stamp.audit(format!("mount {}/", name.as_str()));
         if is_new && self.is_mount_taken(&name) {
@@ -122,7 +122,7 @@ impl State {
         stamp: &mut Stamp,
         name: &MountName,
         ids: &[ObjectId],
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         stamp.audit(format!("mount {}/", name.as_str()));
         if self.plan_unmount(name)? != ids {
             return Err(Refusal::NumberTaken);

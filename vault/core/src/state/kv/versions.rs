@@ -12,7 +12,7 @@ use crate::kv::{Key, Mark};
 use crate::secret::lifecycle::VersionStatus;
 use crate::secret::{Class, Secret, Version, VersionLabel};
 use crate::state::command::{Outcome, Refusal};
-use crate::state::{Stamp, State, version_needed};
+use crate::state::{ActionResult, Stamp, State, version_needed};
 use crate::time::Timestamp;
 
 impl State {
@@ -128,7 +128,7 @@ impl State {
     ) {
         let secs = self.write_rules(class, object).delete_after_secs;
         if secs > 0 {
-            let deleted_at = self.clock.plus(secs.saturating_mul(1_000_000_000));
+            let deleted_at = self.clock.plus_secs(secs);
             object.change_lifecycle(|lifecycle| lifecycle.deleted.insert(number, deleted_at));
         }
     }
@@ -140,7 +140,7 @@ impl State {
         key: &Key,
         mark: Mark,
         numbers: Vec<u32>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let mut secret = self.secret_at(stamp, key)?;
         let numbers: BTreeSet<_> =
             numbers.into_iter().filter(|number| secret.version(*number).is_some()).collect();

@@ -6,7 +6,7 @@ use crate::node::membership::RecordedManager;
 use crate::node::raft_peer::{Demotion, RaftPeer, RaftPeerChange};
 use crate::node::{Node, Role};
 use crate::state::command::{Outcome, Refusal};
-use crate::state::{Stamp, State};
+use crate::state::{ActionResult, Stamp, State};
 
 impl State {
     /// Returns whether it is too late to cancel a node's demotion, because the leader may be
@@ -59,7 +59,7 @@ impl State {
         id: NodeId,
         raft_id: u64,
         change: RaftPeerChange,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let node = self.require_node(id)?;
         let raft_peer =
             node.raft_peer.with_change(change).filter(|_| node.raft_id == Some(raft_id));

@@ -147,28 +147,32 @@ impl State {
 
     /// Returns the failure to record for the leader's decision, if there is one.
     fn canary_failure(&self, Decision { class, targets, failure }: &Decision) -> Option<Failure> {
-        // The canary's own version was checked when it started, but activating it also moves
-        // `previous`, which a grant may follow.
-        let breaks_grants = targets.iter().any(|(id, version)| {
-            let Some(before) = self.of_class(*class).get(*id) else { return false };
-            let mut after = Secret::clone(before);
-            after.activate(*version);
-            self.protect_grants(*class, before, &after).is_err()
-        });
-        let reason = "activating it would break a service that follows the 'previous' label";
         let mut failure = match failure {
             Some(failure) => failure.clone(),
-            None if breaks_grants => Failure { service: String::new(), reason: reason.to_owned() },
+            None if targets.iter().any(|(id, number)| self.breaks_grants(*class, *id, *number)) => {
+                let reason =
+                    "activating it would break a service that follows the 'previous' label";
+                Failure { service: String::new(), reason: reason.to_owned() }
+            }
             None => return None,
         };
 
+        // A failed canary keeps the current version, so say if that one was exposed.
         let mut secrets = targets.iter().filter_map(|(id, _)| self.secrets().get(*id));
         if let Some(case) = secrets.find_map(|kept| self.case_exposing(kept.id, kept.current())) {
-            let reason = failure.reason;
-            failure.reason =
-                format!("{reason}; the version that stays current was exposed (case {case})");
+            let note = format!("; the version that stays current was exposed (case {case})");
+            failure.reason.push_str(&note);
         }
         Some(failure)
+    }
+
+    /// Returns whether activating a canary's version would break a grant. That version was checked
+    /// when the canary started, but activating it also moves `previous`, which a grant may follow.
+    fn breaks_grants(&self, class: Class, id: ObjectId, number: u32) -> bool {
+        let Some(before) = self.of_class(class).get(id) else { return false };
+        let mut after = Secret::clone(before);
+        after.activate(number);
+        self.protect_grants(class, before, &after).is_err()
     }
 
     /// Records the outcome of a canary if the change from `before` to `after` ends one, and returns

@@ -14,7 +14,7 @@ use crate::secret::{Class, Move, Secret, VersionLabel, VersionLimit, VersionRef}
 use crate::service::assignment::{Assignment, Assignments, TaskMetadata};
 use crate::service::task::{ContainerStatus, HeldVersion, Task, TaskState, TaskStatus};
 use crate::service::volume::OnRotation;
-use crate::service::{Follow, Grant, Service, TaskSpec};
+use crate::service::{Grant, Service, TaskSpec};
 use crate::state::command::{HolderName, Refusal, TaskReport};
 use crate::state::{State, version_needed};
 use crate::time::Timestamp;
@@ -101,8 +101,7 @@ impl State {
         let versions: Vec<_> = if is_displaced {
             vec![None; grants.len()]
         } else {
-            let is_live = spec.is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
-            grants.iter().map(|grant| self.version_for(task, is_live, grant, orders)).collect()
+            grants.iter().map(|grant| self.version_for(task, grant, orders)).collect()
         };
 
         let reached = task.status.state;
@@ -186,13 +185,7 @@ impl State {
 
     /// Returns the version of a granted object to send to a task. Nothing new is sent if the grant
     /// was removed or the task is stopping, so a running task keeps the version that it has.
-    fn version_for(
-        &self,
-        task: &Task,
-        is_live: bool,
-        grant: &Grant,
-        orders: &mut CanaryOrders,
-    ) -> Option<u32> {
+    fn version_for(&self, task: &Task, grant: &Grant, orders: &mut CanaryOrders) -> Option<u32> {
         if !grant.is_file() {
             // Registry credentials are no longer needed once the image has been pulled.
             let is_pulled = task.status.state >= TaskState::Running;
@@ -208,6 +201,7 @@ impl State {
 
         // A task follows its grant until it starts or, with live updates, for as long as it runs.
         let is_new = task.status.state <= TaskState::Assigned;
+        let is_live = self.gets_live_updates(task);
         if (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
             if is_live && let Some(version) = self.canary_version_for(task, grant, orders) {
                 return Some(version);

@@ -56,6 +56,14 @@ struct Desired {
 /// The desired versions of each copy of a volume, and the cause of any delay.
 type Copies = BTreeMap<(ServiceId, NodeId), (Desired, Option<Cause>)>;
 
+/// A volume on one node, as that node reports it.
+#[derive(Clone, Copy)]
+struct NodeVolume<'a> {
+    node: NodeId,
+    usage: &'a VolumeUse,
+    are_restarts_paused: bool,
+}
+
 /// A node's report on one holder and one object.
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Evidence<'a> {
@@ -292,13 +300,16 @@ impl State {
                 (Desired::new(object, &grants_of(volume, object.id), |_| None), None)
             });
 
-            let is_paused = *paused
+            let are_restarts_paused = *paused
                 .entry((&usage.volume, usage.is_rollback, usage.is_needed))
                 .or_insert_with(|| self.are_restarts_paused(usage));
             let is_outdated = !desired.covers(HeldVersion::of_object(&reported.held, object.id));
-            let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
+            let site = NodeVolume { node, usage, are_restarts_paused };
+            let mut evidence = self.holder_evidence(site, reported, is_outdated);
             evidence.given = given;
             evidence.opened = HeldVersion::of_object(&reported.opened, object.id);
+
+            // Until the volume has the new files, its holders wait for the same reason as its copy.
             if !desired.covers(HeldVersion::of_object(&usage.shown, object.id)) {
                 evidence.delay = evidence.delay.or(delay).or(Some(Cause::Delivering));
             }
@@ -333,6 +344,7 @@ impl State {
                 continue;
             }
 
+            // The task is up to date if it has all of the desired versions, and no others.
             let is_complete = grants.is_empty()
                 || desired.versions.iter().all(|held| evidence.given.contains(held));
             evidence.delay = if is_complete && desired.covers(evidence.given) {
@@ -386,25 +398,30 @@ impl State {
         // An error counts only once the task has the newest files.
         let error = certificate.holding.map(|holding| &holding.report.error);
         let failure = error.filter(|error| !error.is_empty() && delay.is_none());
-        let files = Evidence {
+        let name = service.spec.name.as_str();
+        let mut evidence = vec![Evidence {
             failure: failure.cloned().map(Cause::Failed),
             is_notified: grant.notifies(),
-            ..self.task_evidence(task, service.spec.name.as_str(), slot)
-        };
-        let mut evidence = vec![files];
+            ..self.task_evidence(task, name, slot)
+        }];
 
         // Containers and units report a volume's certificates under the ID of the volume.
-        let name = service.spec.name.as_str();
+        let id = service.id.object();
         if let Some(usage) = self.volume_report(task.node).and_then(|report| report.volume(name)) {
-            evidence.extend(usage.holders.iter().filter_map(|reported| {
-                let given = HeldVersion::of_object(&reported.held, service.id.object());
+            let site = NodeVolume { node: task.node, usage, are_restarts_paused: false };
+            let holders = usage
+                .holders
+                .iter()
+                .map(|holder| (holder, HeldVersion::of_object(&holder.held, id)));
+            for (reported, given) in holders.filter(|(_, given)| !given.is_empty()) {
                 let is_outdated = !given.iter().all(|held| usage.shown.contains(held));
-                let base = self.holder_evidence(task.node, usage, reported, is_outdated, false);
                 let opened = HeldVersion::of_object(&reported.opened, slot);
-                (!given.is_empty()).then_some(Evidence { opened, ..base })
-            }));
+                let holder = self.holder_evidence(site, reported, is_outdated);
+                evidence.push(Evidence { opened, ..holder });
+            }
         }
 
+        // They all read the task's files, so they share its delay.
         let given = &desired.versions;
         evidence
             .into_iter()
@@ -479,12 +496,12 @@ impl State {
             && !shown.is_empty()
             && copies.any(|task| objects(&task.held) != shown);
 
-        let is_paused = self.are_restarts_paused(usage);
+        let site = NodeVolume { node, usage, are_restarts_paused: self.are_restarts_paused(usage) };
         usage.holders.iter().map(move |reported| {
             let awaits_restart = reported.awaits_restart && reported.failure.is_none();
             let restarts = reported.on_rotation == OnRotation::Restart;
             let is_outdated = awaits_restart || (restarts && reported.has_old_variables);
-            let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
+            let mut evidence = self.holder_evidence(site, reported, is_outdated);
             if is_report_late {
                 evidence.delay.get_or_insert(Cause::Delivering);
             }
@@ -494,7 +511,10 @@ impl State {
             let is_stale = reported.has_old_variables && !reported.is_delivery_only;
             if is_stale && holder.state == HolderState::Delivered {
                 holder.state = HolderState::Stale;
-                holder.cause = holder.cause.filter(|_| is_outdated).or(Some(Cause::NotNotified));
+                holder.cause = match holder.cause {
+                    Some(cause) if is_outdated => Some(cause),
+                    Some(_) | None => Some(Cause::NotNotified),
+                };
             }
             holder
         })
@@ -538,32 +558,33 @@ impl State {
         }
     }
 
-    /// Describes a container or unit, without any versions. It `is_outdated` if it was last started
-    /// or signaled with other versions than it should have, and `is_paused` if its volume's
-    /// restarts are.
+    /// Describes a container or unit, without any versions. `is_outdated` says that it was last
+    /// started or signaled with other versions than it should have.
     fn holder_evidence(
         &self,
-        node: NodeId,
-        usage: &VolumeUse,
+        site: NodeVolume<'_>,
         reported: &ReportedHolder,
         is_outdated: bool,
-        is_paused: bool,
     ) -> Evidence<'static> {
+        let NodeVolume { node, usage, are_restarts_paused } = site;
         let is_ready = self.is_ready(node);
-        // The failure that a node reported before it went down may be over.
-        let failure = reported.failure.as_ref().filter(|_| is_ready).map(|failure| {
-            if !is_outdated && self.has_tried_newest(usage, reported) {
-                Cause::Failed(failure.reason.clone())
-            } else if !reported.dependency.is_empty() {
-                Cause::AwaitsDependency(reported.dependency.clone())
-            } else if failure.is_down {
-                Cause::Stopped(failure.reason.clone())
-            } else {
-                Cause::Recovering
+        let failure = match &reported.failure {
+            None => None,
+            // A failure that the node reported before it went down may be over.
+            Some(_) if !is_ready => None,
+            // Blame the newest versions only if the holder has tried them.
+            Some(failure) if !is_outdated && self.has_tried_newest(usage, reported) => {
+                Some(Cause::Failed(failure.reason.clone()))
             }
-        });
+            Some(_) if !reported.dependency.is_empty() => {
+                Some(Cause::AwaitsDependency(reported.dependency.clone()))
+            }
+            Some(failure) if failure.is_down => Some(Cause::Stopped(failure.reason.clone())),
+            Some(_) => Some(Cause::Recovering),
+        };
 
-        let mut action = if is_outdated { pending_action(reported, is_paused) } else { None };
+        let mut action =
+            if is_outdated { pending_action(reported, are_restarts_paused) } else { None };
         if reported.proof == Proof::Pending {
             action.get_or_insert(Cause::Settling);
         }
@@ -601,6 +622,7 @@ impl State {
 
         let will_restart = spec.restart.retries_forever();
         let is_updating = service.update.as_ref().is_some_and(Update::is_in_progress);
+        // Ignore the slots that were scaled away.
         let retained = newest
             .into_values()
             .filter(|task| task.desired < TaskState::Remove && task.slot <= spec.replicas);
@@ -608,21 +630,21 @@ impl State {
         let mut unreplaced = Vec::new();
         for task in retained {
             let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
-            let evidence = || self.task_evidence(task, spec.name.as_str(), object.id);
+            let evidence = self.task_evidence(task, spec.name.as_str(), object.id);
             if task.status.state == TaskState::Shutdown && is_updating {
-                unreplaced.push(Evidence { delay: Some(Cause::AwaitsRestart), ..evidence() });
+                unreplaced.push(Evidence { delay: Some(Cause::AwaitsRestart), ..evidence });
             } else if has_failed && task.status.at >= object.meta.updated_at {
                 // The task's own error is left out, because it can quote a health check's output.
                 let reason = format!("it failed; see: coffer service ps {}", spec.name);
-                unreplaced.push(Evidence { failure: Some(Cause::Failed(reason)), ..evidence() });
+                unreplaced.push(Evidence { failure: Some(Cause::Failed(reason)), ..evidence });
             } else if has_failed && will_restart {
-                unreplaced.push(Evidence { failure: Some(Cause::Recovering), ..evidence() });
+                unreplaced.push(Evidence { failure: Some(Cause::Recovering), ..evidence });
             }
         }
         unreplaced
     }
 
-    fn gets_live_updates(&self, task: &Task) -> bool {
+    pub(super) fn gets_live_updates(&self, task: &Task) -> bool {
         task.desired == TaskState::Running
             && !self.is_on_engine(task)
             && self.task_spec(task).is_some_and(|spec| matches!(spec.follow, Follow::Live(_)))

@@ -13,7 +13,7 @@ use crate::service::holder::HolderState;
 use crate::service::task::{HeldVersion, TaskState};
 use crate::service::volume::{CopyState, HolderKind, ReportedHolder, VolumeUse};
 use crate::service::{Delivery, Service};
-use crate::state::State;
+use crate::state::{State, VolumeCopy};
 use crate::time::Timestamp;
 
 /// The problems with nodes and secret rotations that `coffer status` warns about.
@@ -204,7 +204,20 @@ impl State {
         self.add_restore_problems(&mut problems);
         self.add_holder_problems(&mut problems, now);
         self.add_reported_problems(&mut problems);
+        self.add_canary_problems(&mut problems);
 
+        // A round that is late has a failure, and its own warning.
+        let on_time = self
+            .scheduled_secrets()
+            .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()));
+        problems.waiting_rounds = on_time
+            .filter_map(|secret| Some((secret.name.clone(), self.round_waits_for(secret)?)))
+            .collect();
+        problems
+    }
+
+    /// Adds the objects whose last canary failed, or proved nothing.
+    fn add_canary_problems(&self, problems: &mut DeliveryProblems) {
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
             // A schedule activates a version even if its canary proved nothing. Warn until a
             // program has opened it.
@@ -225,12 +238,9 @@ impl State {
                 problems.failed_canaries.push((class, object.name.to_string()));
             }
         }
-
-        problems
     }
 
-    /// Adds the objects whose holders lag, are stale or are failing, and the rounds that wait for
-    /// one.
+    /// Adds the objects whose holders lag, are stale or are failing.
     fn add_holder_problems(&self, problems: &mut DeliveryProblems, now: Timestamp) {
         // Listing holders is expensive, so examine only the objects that have an old version in use
         // or a failed task.
@@ -244,7 +254,7 @@ impl State {
         let failed = self
             .tasks
             .iter()
-            .filter(|task| [TaskState::Failed, TaskState::Rejected].contains(&task.status.state));
+            .filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
         let grants = failed.filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
         let suspects = grants.map(|grant| grant.object).chain(old.iter().copied());
 
@@ -268,14 +278,6 @@ impl State {
                 problems.failing_tasks.push((class, object.name.to_string()));
             }
         }
-
-        // A round that is late has a failure, and its own warning.
-        let on_time = self
-            .scheduled_secrets()
-            .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()));
-        problems.waiting_rounds = on_time
-            .filter_map(|secret| Some((secret.name.clone(), self.round_waits_for(secret)?)))
-            .collect();
     }
 
     /// Adds what the nodes that are up say about their containers and units.
@@ -333,6 +335,7 @@ impl State {
         }
     }
 
+    /// Adds the problems with followed folders, and with the placement and the copies of volumes.
     fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
         let subscribers =
             self.services.iter().filter(|service| !service.spec.live_folders().is_empty());
@@ -359,12 +362,12 @@ impl State {
             }
 
             let copies = self.copies(volume);
-            if copies.iter().any(|(state, ..)| *state == CopyState::Retained) {
+            if copies.iter().any(|copy| copy.state == CopyState::Retained) {
                 problems.retained_volumes.push(name.to_string());
             }
-            let failed = copies.iter().find(|(state, ..)| *state == CopyState::Failed);
-            if let Some((_, node, Some(copy))) = failed {
-                let error = format!("{} reports: {}", self.node_name(*node), copy.status.error);
+            let failed = copies.iter().find(|copy| copy.state == CopyState::Failed);
+            if let Some(VolumeCopy { node, task: Some(task), .. }) = failed {
+                let error = format!("{} reports: {}", self.node_name(*node), task.status.error);
                 problems.failed_volumes.push(name.to_string());
                 problems.volume_errors.push((name.to_string(), error));
             }

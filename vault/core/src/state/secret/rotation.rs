@@ -18,7 +18,7 @@ use crate::secret::{Class, Secret, VersionLabel};
 use crate::service::Service;
 use crate::service::task::TaskState;
 use crate::state::command::{NewVersion, Outcome, Refusal, TaskChange};
-use crate::state::{Stamp, State, invalid};
+use crate::state::{ActionResult, Stamp, State, invalid};
 use crate::time::Timestamp;
 use crate::words::quoted;
 
@@ -32,7 +32,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         action: RotationAction,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let secret = Secret::clone(self.secrets.get(action.secret())?);
         if let RotationAction::Change(_, change) = action {
             return self.change_schedule(stamp, secret, change).map(|()| Outcome::Done);
@@ -223,7 +223,7 @@ impl State {
     /// Records a failed attempt and schedules the next one.
     fn fail(&self, stamp: &Stamp, rotation: &mut Rotation, failure: Failure) -> String {
         let delay_secs = 2_u64.saturating_pow(rotation.failures).min(RETRY_SECS_MAX);
-        rotation.retry_at = Some(add_secs(stamp.at, delay_secs));
+        rotation.retry_at = Some(stamp.at.plus_secs(delay_secs));
         rotation.failures = rotation.failures.saturating_add(1);
         rotation.failure = Some(failure);
         format!("failed: {}", self.audited_problem(rotation).unwrap_or_default())
@@ -257,7 +257,7 @@ impl Rotation {
     fn end_round(&mut self, now: Timestamp) {
         self.enter(RoundStep::Idle, now);
         self.is_forced = false;
-        self.next_at = add_secs(now, self.schedule.every_secs);
+        self.next_at = now.plus_secs(self.schedule.every_secs);
     }
 
     fn complete(&mut self, version: u32, previous: u32, now: Timestamp) -> String {
@@ -297,8 +297,4 @@ impl Secret {
             ..rotation
         }));
     }
-}
-
-fn add_secs(time: Timestamp, secs: u64) -> Timestamp {
-    time.plus(secs.saturating_mul(1_000_000_000))
 }

@@ -215,22 +215,13 @@ impl HolderSearch<'_> {
         }
 
         let is_stale = holder.state == HolderState::Stale && !holder.is_pending();
-        // These texts do not change from one moment to the next, since a change costs a log entry.
-        let advice = match holder.kind {
-            _ if is_stale || holder.cause == Some(Cause::FrozenByCase) => holder.reason(),
-            _ if holder.cause == Some(Cause::Stopping) => "wait for it to stop".to_owned(),
-            HolderKind::Task => format!("check 'coffer service ps {service}' and that node's log"),
-            HolderKind::Volume | HolderKind::Container | HolderKind::Unit => {
-                format!("see 'coffer volume ps {service}'")
-            }
-        };
-
         let name = if holder.kind == HolderKind::Task && !is_stale {
             format!("a task of {service}")
         } else {
             format!("{} {}", holder.kind, holder.name)
         };
 
+        let advice = if is_stale { holder.reason() } else { advice_for(service, holder) };
         let mut blocker = self.lagging_holder_blocker(service, &name, holder.node, &advice);
         if is_stale {
             // The program may still reload by itself. Give it a tenth of the interval.
@@ -238,6 +229,7 @@ impl HolderSearch<'_> {
                 (rotation.schedule.every_secs / 10).max(STALE_GRACE_SECS_MIN)
             });
         } else if holder.has_failed() && holder.kind != HolderKind::Task {
+            // Waiting will not help, so report it at once.
             blocker.grace_secs = 0;
         }
         Some(blocker)
@@ -299,4 +291,17 @@ pub(super) fn new_blocker(service: &str, reason: String, grace_secs: u64) -> Blo
 /// Returns the blocker that becomes a problem first.
 fn most_urgent(blockers: impl Iterator<Item = Blocker>) -> Option<Blocker> {
     blockers.min_by_key(|blocker| blocker.grace_secs)
+}
+
+/// Says what to do about a holder that lags. The text must not vary from one moment to the next,
+/// because each change to it costs a log entry.
+fn advice_for(service: &str, holder: &Holder) -> String {
+    match holder.kind {
+        _ if holder.cause == Some(Cause::FrozenByCase) => holder.reason(),
+        _ if holder.cause == Some(Cause::Stopping) => "wait for it to stop".to_owned(),
+        HolderKind::Task => format!("check 'coffer service ps {service}' and that node's log"),
+        HolderKind::Volume | HolderKind::Container | HolderKind::Unit => {
+            format!("see 'coffer volume ps {service}'")
+        }
+    }
 }

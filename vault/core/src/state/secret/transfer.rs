@@ -11,7 +11,7 @@ use crate::secret::{Class, Secret};
 use crate::service::{Service, TaskSpec};
 use crate::state::command::{NewObject, ObjectKind, Outcome, Refusal};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State};
+use crate::state::{ActionResult, Stamp, State};
 
 /// A way to put a secret's value under another name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl State {
         stamp: &mut Stamp,
         id: ObjectId,
         name: SecretName,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let mut secret = Secret::clone(self.secrets.get(id)?);
         self.require_transferable(Transfer::Move, &secret, &name)?;
         self.refuse_client_secret(&secret)?;
@@ -140,7 +140,7 @@ impl State {
         stamp: &mut Stamp,
         source: (ObjectId, u32),
         copy: NewObject,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         // No permissions are checked on a missing source, so it must still exist.
         self.require_readable(&[source], stamp.at)?;
         self.create_secrets(stamp, Class::Secret, vec![copy])

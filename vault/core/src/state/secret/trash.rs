@@ -15,7 +15,7 @@ use crate::secret::{Class, Secret};
 use crate::state::command::growth::CapacityError;
 use crate::state::command::{Action, ObjectKind, Outcome, Refusal, SecretAction};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State, invalid, not_found};
+use crate::state::{ActionResult, Stamp, State, invalid, not_found};
 use crate::time::Timestamp;
 
 /// A purge frees an extra 1% of the exceeded limit, up to this amount, so that the following writes
@@ -91,7 +91,7 @@ impl State {
 
     /// Returns the time at which a deleted secret expires under the current setting.
     pub fn expiry_of(&self, deleted: &DeletedSecret) -> Timestamp {
-        deleted.deleted_at().plus(self.trash_retention_secs().saturating_mul(1_000_000_000))
+        deleted.deleted_at().plus_secs(self.trash_retention_secs())
     }
 
     fn trash_retention_secs(&self) -> u64 {
@@ -187,7 +187,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: ObjectId,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         self.remove_secret(stamp, Class::Secret, id)?;
         if let Some(deleted) = self.trash.remove(id) {
             self.exposure.sightings.release_all(&deleted.secret);
@@ -199,7 +199,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         change: TrashChange,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let TrashChange { ids, seen, step } = change;
         for id in &ids {
             let deleted = self.trash.get(*id).ok_or_else(|| not_found(Class::Secret, *id))?;
@@ -230,15 +230,14 @@ impl State {
 
     /// Restores secrets from the trash. Every name is checked first, so that all of them return or
     /// none.
-    fn undelete(&mut self, stamp: &mut Stamp, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
+    fn undelete(&mut self, stamp: &mut Stamp, ids: &[ObjectId]) -> ActionResult {
         let kind = ObjectKind::Secret;
         let mut names = BTreeSet::new();
         for name in ids.iter().filter_map(|id| Some(&self.trash.get(*id)?.secret.name)) {
             if self.secrets().by_name(&name.folded()).is_some() {
-                let text = format!(
+                return Err(invalid(format!(
                     "cannot undelete {name}: a secret with that name already exists. Rename it first with 'coffer secret mv'"
-                );
-                return Err(invalid(text));
+                )));
             }
             if !names.insert(name.folded()) {
                 return Err(Refusal::NamedTwice { kind, name: name.clone() });

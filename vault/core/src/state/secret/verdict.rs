@@ -92,8 +92,8 @@ impl State {
         let blind_spots = self.holder_blind_spots(nodes.collect(), |usage| usage.volume == name);
 
         let mut copies = Vec::new();
-        for (state, node, _) in self.copies(volume) {
-            let cause = match state {
+        for copy in self.copies(volume) {
+            let cause = match copy.state {
                 CopyState::Updating => Cause::Delivering,
                 CopyState::Failed => Cause::Failed(format!(
                     "its files stay as they were; see: coffer volume inspect --pretty {name}"
@@ -102,7 +102,7 @@ impl State {
                     continue;
                 }
             };
-            copies.push(Holder::copy_behind(name, node, cause));
+            copies.push(Holder::copy_behind(name, copy.node, cause));
         }
 
         // Until every node has the files, a failure may still be that of an earlier change.
@@ -115,8 +115,8 @@ impl State {
         self.judge(&judged, blind_spots)
     }
 
-    /// Derives a verdict from the worst holder. Each holder follows the name of its service or
-    /// volume.
+    /// Derives a verdict from the worst holder. Each holder is paired with the name of its service
+    /// or volume.
     fn judge(&self, holders: &[(&str, &Holder)], blind_spots: Vec<String>) -> Verdict {
         // Among equals, name a failing holder and not one that waits for it, and then the first.
         let worst = holders.iter().rev().max_by_key(|(_, holder)| {

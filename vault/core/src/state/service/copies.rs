@@ -9,12 +9,20 @@ use crate::service::assignment::VolumeAssignment;
 use crate::service::task::{Task, TaskState};
 use crate::service::volume::{CopyState, VolumeInUse};
 use crate::service::{Service, ServiceSpec};
-use crate::state::command::{ObjectKind, Outcome, Refusal, TaskChange};
+use crate::state::command::{ObjectKind, Outcome, TaskChange};
 use crate::state::event::EventAction;
-use crate::state::{Stamp, State, invalid, not_found};
+use crate::state::{ActionResult, Stamp, State, invalid, not_found};
 use crate::words::truncated_list;
 
 const DISPLACED_NAMED_MAX: usize = 10;
+
+/// A volume on a node that has it, or should have it.
+pub struct VolumeCopy<'a> {
+    pub state: CopyState,
+    pub node: NodeId,
+    /// The task that delivers the files, unless none has been assigned yet.
+    pub task: Option<&'a Task>,
+}
 
 impl State {
     pub fn volumes(&self) -> impl Iterator<Item = &Service> {
@@ -58,18 +66,18 @@ impl State {
     }
 
     /// Returns every node that has or should have a volume, with the most serious state first.
-    pub fn copies(&self, volume: &Service) -> Vec<(CopyState, NodeId, Option<&Task>)> {
+    pub fn copies(&self, volume: &Service) -> Vec<VolumeCopy<'_>> {
         let placed = self.nodes().filter(|node| volume.spec.admits(node));
-        let mut copies: BTreeMap<_, _> = placed.map(|node| (node.id, None)).collect();
-        let live = self.tasks.live(volume.id);
-        copies.extend(live.map(|task| (task.node, Some(task.as_ref()))));
+        let mut tasks: BTreeMap<_, _> = placed.map(|node| (node.id, None)).collect();
+        tasks.extend(self.tasks.live(volume.id).map(|task| (task.node, Some(task.as_ref()))));
 
         let (last_change, _) = self.last_change(volume.id, &volume.spec.task.grants);
-        let mut copies: Vec<_> = copies
-            .into_iter()
-            .map(|(node, copy)| (self.copy_state(volume, node, copy, last_change), node, copy))
-            .collect();
-        copies.sort_by_key(|(state, ..)| *state);
+        let mut copies = Vec::new();
+        for (node, task) in tasks {
+            let state = self.copy_state(volume, node, task, last_change);
+            copies.push(VolumeCopy { state, node, task });
+        }
+        copies.sort_by_key(|copy| copy.state);
         copies
     }
 
@@ -102,6 +110,11 @@ impl State {
         }
     }
 
+    /// Returns whether a volume with this name exists, and belongs on a node.
+    fn places(&self, volume: &str, node: NodeId) -> bool {
+        self.service_named(volume).is_some_and(|volume| self.is_placed_on(volume, node))
+    }
+
     fn is_placed_on(&self, volume: &Service, node: NodeId) -> bool {
         self.node(node).is_some_and(|node| volume.spec.admits(node))
     }
@@ -118,11 +131,9 @@ impl State {
             .volume_reports()
             .flat_map(|(id, report)| report.volumes.iter().map(move |usage| (id, report, usage)));
         for (id, report, usage) in uses {
-            let is_placed = |state: &Self| {
-                let volume = state.service_named(&usage.volume);
-                volume.is_some_and(|volume| state.is_placed_on(volume, id))
-            };
-            if !is_placed(self) || is_placed(after) {
+            let volume = &usage.volume;
+            let is_displaced = self.places(volume, id) && !after.places(volume, id);
+            if !is_displaced {
                 continue;
             }
 
@@ -134,13 +145,12 @@ impl State {
             }
 
             let node = self.node_name(id);
-            let volume = &usage.volume;
             if permissions.may(Verb::See, Kind::Service, volume) {
-                holders
-                    .extend(names.iter().map(|name| format!("{name} on {node} (volume {volume})")));
+                let location = format!("on {node} (volume {volume})");
+                holders.extend(names.iter().map(|name| format!("{name} {location}")));
             } else {
-                holders
-                    .extend(names.iter().map(|_| format!("a holder on {node} (hidden from you)")));
+                let hidden = format!("a holder on {node} (hidden from you)");
+                holders.extend(std::iter::repeat_n(hidden, names.len()));
             }
         }
 
@@ -155,7 +165,7 @@ impl State {
         stamp: &mut Stamp,
         volume: Service,
         spec: ServiceSpec,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let Expansion { spec, is_incomplete, .. } =
             self.resolve_folders(stamp, Some(&volume), spec)?;
         let spec = self.resolve_grants(spec)?;
@@ -181,7 +191,7 @@ impl State {
         stamp: &mut Stamp,
         id: ServiceId,
         node: NodeId,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let volume = self.services.get(id.object());
         let name = &volume.ok_or_else(|| not_found(ObjectKind::Volume, id.object()))?.spec.name;
         let host = self.node_name(node);

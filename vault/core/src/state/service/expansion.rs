@@ -125,7 +125,7 @@ impl State {
         present: &[Grant],
         may_add: bool,
     ) -> Expansion {
-        let complete = self.select(spec, present, Additions::All);
+        let complete = self.select_within_limits(spec, present);
         if may_add {
             return complete;
         }
@@ -136,8 +136,6 @@ impl State {
 
     /// Chooses the grants for a spec's folders. `present` are the grants from before the change.
     fn select(&self, spec: &ServiceSpec, present: &[Grant], additions: Additions) -> Expansion {
-        let may_add = additions == Additions::All;
-        let folders = &spec.task.environment.folders;
         let mut expanded = self.without_followed_grants(spec);
 
         let mut selection = Selection::new(self, &expanded, present);
@@ -146,21 +144,17 @@ impl State {
         let is_unapproved =
             is_unapproved && !crate::planted::on(crate::planted::Bug::VacatedNameApproves);
         if is_unapproved {
-            // A name that an approved secret once had approves nothing.
+            // Without approval, a secret may not even take the name of one that is gone.
             selection.vacated.clear();
         }
 
-        let mut all = folders.iter().flat_map(|folder| self.secrets_in(folder));
-        if may_add && all.nth(EXAMINED_MAX).is_some() {
-            return self.select_when_outgrown(spec, present);
-        }
-
         // A later folder overrides an earlier one, so it chooses first.
-        for folder in folders.iter().rev() {
-            let secrets = if may_add {
-                self.secrets_in(folder).collect()
-            } else {
-                selection.without_new_names(self, folder)
+        for folder in spec.task.environment.folders.iter().rev() {
+            let secrets = match additions {
+                Additions::All => self.secrets_in(folder).collect(),
+                Additions::Successors | Additions::None => {
+                    selection.without_new_names(self, folder)
+                }
             };
             selection.add_folder(self, folder, secrets);
         }
@@ -168,14 +162,21 @@ impl State {
         let Selection { mut grants, problems, .. } = selection;
         grants.sort_by(|a, b| a.target.cmp(&b.target));
         Arc::make_mut(&mut expanded.task).grants.extend(grants);
-        if may_add && !self.fits(&expanded.task) {
-            return self.select_when_outgrown(spec, present);
-        }
         Expansion { spec: expanded, is_incomplete: !problems.is_empty(), problems }
     }
 
-    /// Keeps what a spec already has from folders that have become too large.
-    fn select_when_outgrown(&self, spec: &ServiceSpec, present: &[Grant]) -> Expansion {
+    /// Chooses all secrets in a spec's folders or, if those have become too large, keeps the ones
+    /// that it already has.
+    fn select_within_limits(&self, spec: &ServiceSpec, present: &[Grant]) -> Expansion {
+        let folders = spec.task.environment.folders.iter();
+        let mut secrets = folders.flat_map(|folder| self.secrets_in(folder));
+        if secrets.nth(EXAMINED_MAX).is_none() {
+            let complete = self.select(spec, present, Additions::All);
+            if self.fits(&complete.spec.task) {
+                return complete;
+            }
+        }
+
         let mut kept = self.select(spec, present, Additions::Successors);
         kept.problems.insert(0, FolderProblem::Outgrown);
         Expansion { is_incomplete: true, ..kept }
@@ -291,6 +292,8 @@ impl<'a> Selection<'a> {
 
     /// Grants those of a folder's secrets that fit, and records why the others are left out.
     fn add_folder(&mut self, state: &State, folder: &Folder, secrets: Vec<&'a Secret>) {
+        // Skip the secrets that the spec grants by name, that are not among its fixed names if it
+        // has any, or whose current version is deleted.
         let named: BTreeSet<_> = self.spec.task.grants.iter().map(|grant| grant.object).collect();
         let fixed = &self.spec.task.environment.fixed_names;
         let mut candidates: Vec<_> = secrets
@@ -343,25 +346,11 @@ impl<'a> Selection<'a> {
         }
 
         let is_delivered = self.delivered.contains_key(&(secret.id, path));
-        if !self.has_room_for(path)
-            || (!is_delivered && self.conflicts_with_earlier_folder(state, secret, path))
-        {
+        let conflicts = !is_delivered && self.conflicts_with_earlier_folder(state, secret, path);
+        if conflicts || !self.has_room_for(path) {
             return Err(Omission::Path);
         }
-        let grant = Grant {
-            class: Class::Secret,
-            object: secret.id,
-            version: VersionRef::Label(VersionLabel::current()),
-            name: secret.name.clone(),
-            target: Target::parse(path).map_err(|_| Omission::Path)?,
-            uid: None,
-            gid: None,
-            mode: PUBLIC_MODE,
-            purpose: Purpose::Followed,
-            variable: None,
-            field: None,
-            is_delivery_only: false,
-        };
+        let grant = followed_grant(secret, Target::parse(path).map_err(|_| Omission::Path)?);
 
         let environment = &self.spec.task.environment;
         if environment.tag.is_some() {
@@ -384,7 +373,7 @@ impl<'a> Selection<'a> {
             return Err(Omission::Dangerous(variable));
         }
 
-        // A shell would run this variable's value, unless it is one plain word.
+        // An interactive shell runs the file that `ENV` names, so it may only be one plain word.
         let needs_word = !is_allowed && variable.as_str() == STAGE;
         let grant = self.hold_back_unfit(state, secret, grant, needs_word)?;
         Ok(Some(Grant { variable: Some(variable), ..grant }))
@@ -476,5 +465,23 @@ fn unfit_reason(form: &Form, needs_word: bool) -> Option<Omission> {
         Some(Omission::Value)
     } else {
         (needs_word && !form.is_word()).then_some(Omission::Stage)
+    }
+}
+
+/// Returns the grant that delivers a folder's secret as a file.
+fn followed_grant(secret: &Secret, target: Target) -> Grant {
+    Grant {
+        class: Class::Secret,
+        object: secret.id,
+        version: VersionRef::Label(VersionLabel::current()),
+        name: secret.name.clone(),
+        target,
+        uid: None,
+        gid: None,
+        mode: PUBLIC_MODE,
+        purpose: Purpose::Followed,
+        variable: None,
+        field: None,
+        is_delivery_only: false,
     }
 }

@@ -79,8 +79,8 @@ impl Permissions {
     pub fn folder_notices(&self, state: &State, names: &BTreeSet<&str>) -> FolderNotices {
         let mut notices = FolderNotices::default();
         for (subscriber, service) in self.subscribers(state, names.iter().copied()) {
-            // Finding a subscriber's problems reads its folders again, so only the first few get
-            // this.
+            // Finding a subscriber's problems reads its folders again, so examine only the first
+            // few.
             if notices.subscribers.len() < EXAMINED_SUBSCRIBERS_MAX {
                 let problems = state.folder_problems(service);
                 let relevant = problems.iter().filter(|problem| problem.affects(names));
@@ -210,10 +210,9 @@ impl State {
         let is_used = self.readers_of(*id).any(|volume| self.is_named_by_placeholder(volume, *id));
         let Some(secret) = self.secrets().get(*id).filter(|_| is_used) else { return Ok(()) };
         let name = quoted(&secret.name);
-        let text = format!(
+        Err(invalid(format!(
             "a container uses {name}, and could not start again without it. Remove its line from the app's env file and run 'docker compose up -d' first, or run: coffer secret rm --force {name}"
-        );
-        Err(invalid(text))
+        )))
     }
 
     /// Returns the memory of the grants that a new name adds.

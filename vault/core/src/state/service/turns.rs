@@ -9,8 +9,8 @@ use crate::service::holder::Receipt;
 use crate::service::volume::{
     HolderFailure, OnRotation, Proof, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
-use crate::state::command::{Outcome, Refusal};
-use crate::state::{State, invalid};
+use crate::state::command::Outcome;
+use crate::state::{ActionResult, State, invalid};
 use crate::time::Timestamp;
 
 /// How long a node that is down still holds back the others. It may only be rebooting.
@@ -110,7 +110,7 @@ impl State {
         &mut self,
         volume: ServiceId,
         name: &str,
-    ) -> Result<Outcome, Refusal> {
+    ) -> ActionResult {
         let mut is_found = false;
         self.change_uses(volume, |usage, _| {
             let named = usage.holders.iter_mut().filter(|holder| holder.name == name);
@@ -124,10 +124,9 @@ impl State {
         }
 
         let volume = self.holder_name(volume);
-        let text = format!(
+        Err(invalid(format!(
             "volume {volume} has no stopped container or unit with this name: see 'coffer volume ps {volume}'"
-        );
-        Err(invalid(text))
+        )))
     }
 
     /// Edits each node's entry for a volume. `change` is also told whether the node is ready.

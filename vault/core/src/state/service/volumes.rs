@@ -200,6 +200,7 @@ impl State {
         // Only a restore loses files. The cluster cannot check a volume whose placement it has
         // lost, so it takes the node's word for that until an admin accepts the backup.
         report.newer_files.retain(|entry| {
+            // An entry is `VOLUME/PATH`, or `VOLUME/*` for a whole volume.
             let (volume, path) = entry.split_once('/').unwrap_or_default();
             let may_be_lost = self.restore.keeps_newer() || before.newer_files.contains(entry);
             let is_lost_volume = path == "*" && may_be_lost;

@@ -54,6 +54,17 @@ pub struct Blocker {
     pub text: String,
 }
 
+impl Blocker {
+    fn for_operator(scope: &str, text: String) -> Self {
+        Self { needs_operator: true, scope: scope.to_owned(), text }
+    }
+
+    /// Returns a blocker that should go away by itself.
+    fn temporary(scope: &str, text: String) -> Self {
+        Self { needs_operator: false, scope: scope.to_owned(), text }
+    }
+}
+
 /// The problems with workload certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CertificateProblems {
@@ -155,6 +166,7 @@ impl State {
             self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
         let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
 
+        // Find the certificates from the old root that clients still accept.
         let mut old: Vec<_> = self.workload.records.after(None).map(Arc::as_ref).collect();
         old.retain(|record| {
             let is_reissued =
@@ -221,37 +233,39 @@ impl State {
             }
         };
 
-        let name = certificate.task_name();
-        let noun = if certificate.service.spec.is_volume() { "volume" } else { "task" };
-        let scope = certificate.service.spec.name.to_string();
-        let task = format!("{noun} {name} on {}", self.node_name(certificate.task.node));
-
+        let spec = &certificate.service.spec;
+        let scope = spec.name.as_str();
+        let node = certificate.task.node;
+        let noun = if spec.is_volume() { "volume" } else { "task" };
+        let task = format!("{noun} {} on {}", certificate.task_name(), self.node_name(node));
         let Some(holding) = certificate.holding else {
-            let text = format!("{task} is starting");
-            return Some(Blocker { needs_operator: false, scope, text });
+            return Some(Blocker::temporary(scope, format!("{task} is starting")));
         };
+
+        // The task must first receive the new files, and then load them.
         let report = &holding.report;
         let is_loaded = report.loaded_revision >= required_revision;
-        let (needs_operator, text) = if !report.error.is_empty() {
-            (true, format!("{task}: {}", report.error))
+        if !report.error.is_empty() {
+            Some(Blocker::for_operator(scope, format!("{task}: {}", report.error)))
         } else if report.revision < required_revision {
-            let is_down = !self.is_ready(certificate.task.node);
-            (is_down, format!("{task} has not received the new files"))
-        } else if !is_loaded && certificate.service.spec.is_volume() {
-            (true, format!("the users of volume {scope} may not have reloaded its files"))
+            let text = format!("{task} has not received the new files");
+            Some(Blocker { needs_operator: !self.is_ready(node), scope: scope.to_owned(), text })
+        } else if !is_loaded && spec.is_volume() {
+            let text = format!("the users of volume {scope} may not have reloaded its files");
+            Some(Blocker::for_operator(scope, text))
         } else if !is_loaded && !certificate.grant.notifies() {
-            (true, format!("{task} has no signal or command, and was not restarted"))
+            let text = format!("{task} has no signal or command, and was not restarted");
+            Some(Blocker::for_operator(scope, text))
         } else if !is_loaded || now_secs.abs_diff(holding.at_secs) < RELOAD_SECS {
-            (false, format!("{task} is reloading"))
+            Some(Blocker::temporary(scope, format!("{task} is reloading")))
         } else if phase == Phase::Reissuing {
             let holders = self.certificate_holders(certificate, now_secs);
             let stale = holders.iter().find(|holder| holder.other_versions().next().is_some())?;
-            (false, format!("{task} still uses an old certificate: {}", stale.reason()))
+            let text = format!("{task} still uses an old certificate: {}", stale.reason());
+            Some(Blocker::temporary(scope, text))
         } else {
-            return None;
-        };
-
-        Some(Blocker { needs_operator, scope, text })
+            None
+        }
     }
 
     /// Returns the problems with workload certificates. It visits every task and record.
@@ -400,7 +414,7 @@ fn external_blockers(old: &[&Record]) -> BTreeSet<Blocker> {
         let text = format!(
             "{requester} has {count} {noun} from the old root ({scope}), starting with {first:.12}"
         );
-        Some(Blocker { needs_operator: true, scope: scope.to_owned(), text })
+        Some(Blocker::for_operator(scope, text))
     });
     blockers.collect()
 }

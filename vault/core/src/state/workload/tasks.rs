@@ -123,9 +123,8 @@ impl CertificateGrant {
             let text = variables.render(template).ok_or(
                 "the node's hostname is invalid or unconfirmed; see: coffer node confirm --help",
             )?;
-            names.push(Name::Dns(
-                DnsName::parse(&text).map_err(|error| format!("{text}: {error}"))?,
-            ));
+            let name = DnsName::parse(&text).map_err(|error| format!("{text}: {error}"))?;
+            names.push(Name::Dns(name));
         }
         for address in &self.addresses {
             let address = match address {
@@ -200,6 +199,7 @@ impl State {
             .and_then(|serial| self.workload.certificate(serial))
             .filter(|record| record.request.requester == requester);
 
+        // Build the request. A shared certificate cannot name any one task or node.
         let mut variables = match grant.per {
             Per::Service => Variables::default(),
             Per::Task => self.variables_of(task, task_request.address),
@@ -213,6 +213,7 @@ impl State {
             ..grant.request(&profile, requester, variables)?
         };
 
+        // Reuse a fresh certificate with the same names. Send a shared one if the task lacks it.
         if let Some(record) = record.cloned()
             && self.workload.is_fresh(&record, now_secs)
             && record.request.names == request.names

@@ -6,7 +6,9 @@ use coffer_core::id::ObjectId;
 use coffer_core::limits::IDENTITY_BINDINGS_MAX;
 use coffer_core::number::saturate;
 use coffer_core::state::command::Action;
-use coffer_core::state::{Effect, FactChange, PermissionChange, Plan, Sample, State};
+use coffer_core::state::{
+    Effect, ExportedPolicy, FactChange, PermissionChange, Plan, Sample, State,
+};
 use coffer_manager::{Manager, RequestContext};
 use coffer_os::entropy;
 use coffer_proto::v1;
@@ -36,7 +38,7 @@ impl Policy for Daemon {
 
         let requested = scope.iter().map(|names| Names::parse(names).map_err(invalid));
         let requested = requested.collect::<Result<_, _>>()?;
-        let (scope, all_lines) =
+        let ExportedPolicy { scope, lines: all_lines } =
             view.state.export_policy(&permissions, requested, manager.now()).or_status()?;
 
         // Only the size in bytes limits a page. Each line is its own cursor.

@@ -8,7 +8,7 @@ use coffer_core::limits::{HOLDER_TEXT_BYTES_MAX, NODES_MAX};
 use coffer_core::number::saturate;
 use coffer_core::service::volume::{CopyState, VolumeSpec};
 use coffer_core::service::{Service, TaskSpec};
-use coffer_core::state::State;
+use coffer_core::state::{State, VolumeCopy};
 use coffer_manager::Manager;
 use coffer_proto::v1::volumes_server::Volumes;
 use coffer_proto::v1::{self, ChangeResponse, VolumeState};
@@ -210,10 +210,10 @@ fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Vo
     });
 
     let copies = state.copies(volume);
-    let ready = copies.iter().filter(|(copy_state, ..)| *copy_state == CopyState::Ready).count();
+    let ready = copies.iter().filter(|copy| copy.state == CopyState::Ready).count();
     // The copies are sorted with the worst state first.
     let worst_state = match copies.first() {
-        Some((copy_state, ..)) => copy_state.to_wire(),
+        Some(copy) => copy.state.to_wire(),
         None => VolumeState::Unplaced.into(),
     };
 
@@ -240,7 +240,7 @@ fn details(
     let mut message = summary(state, permissions, volume);
     let copies = state.copies(volume);
     let includes_held = copies.len() * volume.spec.task.grants.len() <= HELD_SHOWN_MAX / 2;
-    for (copy_state, node, copy) in copies {
+    for VolumeCopy { state: copy_state, node, task: copy } in copies {
         let shows_error = !message.is_hidden && message.nodes.len() < ERRORS_SHOWN_MAX;
         let held = copy.filter(|_| includes_held).map_or(&[][..], |copy| &copy.held);
         message.nodes.push(v1::VolumeNode {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::add_secs;
 use super::schedules::job_problem;
 use crate::id::ServiceId;
 use crate::limits::LAG_WARN_SECS;
@@ -10,8 +9,8 @@ use crate::schedule::JobProgress;
 use crate::secret::Secret;
 use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::rotation::{Rotation, RoundStep};
+use crate::service::Service;
 use crate::service::task::{Task, TaskState};
-use crate::service::{Grant, Service};
 use crate::state::State;
 use crate::state::secret::standby::{Blocker, new_blocker};
 use crate::time::{Timestamp, format_duration};
@@ -82,6 +81,7 @@ impl<'a> Round<'a> {
     /// Returns the schedule's job, or the reason that the schedule cannot run.
     fn job(&self) -> Result<Option<&'a Service>, Failure> {
         if let Some(reason) = self.reason_to_stop() {
+            // No service is to blame.
             return Err(Failure { service: String::new(), reason });
         }
         let Some(name) = &self.rotation.schedule.job else { return Ok(None) };
@@ -151,7 +151,7 @@ impl<'a> Round<'a> {
             task.desired == TaskState::Running
                 && !task.status.state.has_ended()
                 && (Some(task.spec_index) == self.rotation.canceled_run
-                    || self.now >= add_secs(task.created_at, self.rotation.schedule.timeout_secs))
+                    || self.now >= task.created_at.plus_secs(self.rotation.schedule.timeout_secs))
         };
         if let Some(job) = job.filter(|job| self.state.tasks.of_service(job.id).any(must_stop)) {
             return Some(DueStep::StopJob(job.id));
@@ -172,15 +172,9 @@ impl<'a> Round<'a> {
     /// version, and would disable it on the server.
     fn earlier_run(&self, job: &Service) -> Option<Blocker> {
         let state = self.state;
-        // The schedule may have had another job before, which may since have been removed.
+        // The schedule may have had another job before.
         let holders = state.held_counts(self.secret.id).map(|holder| holder.service);
-        let is_standby = |grant: &Grant| grant.object == self.secret.id && grant.is_standby();
-        let may_rotate = |service: &Service| {
-            service.spec.is_job()
-                && service.task_specs().any(|spec| spec.grants.iter().any(is_standby))
-        };
-        let others = holders
-            .filter(|id| state.services.get(id.object()).is_none_or(|service| may_rotate(service)));
+        let others = holders.filter(|id| self.may_be_rotation_job(*id));
         let mut tasks = others.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
         let task = tasks.find(|task| !task.status.state.has_ended() || state.is_lost(task))?;
 
@@ -197,6 +191,15 @@ impl<'a> Round<'a> {
             "an earlier run of job {name} on {node} has not exited. Wait for it, or restart it: coffer service update --force {name}"
         );
         Some(new_blocker(&name, reason, LAG_WARN_SECS))
+    }
+
+    /// Returns whether a service is a job that was granted the standby version. One that has been
+    /// removed may have been.
+    fn may_be_rotation_job(&self, id: ServiceId) -> bool {
+        let Some(service) = self.state.services.get(id.object()) else { return true };
+        let mut grants = service.task_specs().flat_map(|spec| &spec.grants);
+        service.spec.is_job()
+            && grants.any(|grant| grant.object == self.secret.id && grant.is_standby())
     }
 
     fn next_testing_step(
@@ -249,7 +252,7 @@ impl<'a> Round<'a> {
             format!("job {name} exited with status {code}. See: coffer service logs {name}")
         } else if failed.is_some() || progress.failed > 0 {
             format!("job {name} failed. See: coffer service ps --no-trunc {name}")
-        } else if self.now >= add_secs(self.rotation.step_at.max(job.meta.updated_at), timeout_secs)
+        } else if self.now >= self.rotation.step_at.max(job.meta.updated_at).plus_secs(timeout_secs)
         {
             let timeout = format_duration(timeout_secs);
             format!("job {name} did not finish within {timeout}. See: coffer service ps {name}")
@@ -291,7 +294,7 @@ impl<'a> Round<'a> {
         let Some(Blocker { cause, grace_secs }) = blocker else {
             return self.step_if_retry_due(step);
         };
-        let is_late = self.now >= add_secs(self.rotation.step_at, grace_secs);
+        let is_late = self.now >= self.rotation.step_at.plus_secs(grace_secs);
         self.report(is_late.then_some(cause))
     }
 

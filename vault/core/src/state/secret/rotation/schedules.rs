@@ -1,6 +1,5 @@
 //! Sets and removes schedules, starts and cancels rounds, and checks the permissions for these.
 
-use super::add_secs;
 use crate::access::{Approver, Kind, RequiredPermission, Verb};
 use crate::audit::ClusterAction;
 use crate::secret::fields::FieldName;
@@ -17,6 +16,7 @@ use crate::time::Timestamp;
 use crate::words::quoted;
 
 impl State {
+    /// Sets or removes a secret's schedule, or starts or cancels a round, and audits the change.
     pub(super) fn change_schedule(
         &mut self,
         stamp: &mut Stamp,
@@ -83,7 +83,7 @@ impl State {
 
         let Some(existing) = secret.rotation() else {
             return Ok(Rotation {
-                next_at: add_secs(stamp.at, schedule.every_secs),
+                next_at: stamp.at.plus_secs(schedule.every_secs),
                 schedule,
                 author,
                 set_by,
@@ -114,7 +114,7 @@ impl State {
         }
 
         if rotation.step == RoundStep::Idle {
-            rotation.next_at = add_secs(rotation.step_at, rotation.schedule.every_secs);
+            rotation.next_at = rotation.step_at.plus_secs(rotation.schedule.every_secs);
         }
         Ok(rotation)
     }

@@ -10,8 +10,8 @@ impl World {
     pub(super) fn export(&self, session: Option<&str>) -> String {
         let permissions =
             session.map_or_else(Permissions::root, |session| self.permissions(session));
-        let (scope, lines) = self.state.export_policy(&permissions, Vec::new(), self.now).unwrap();
-        let all_lines = scope.iter().map(|names| format!("scope {names}")).chain(lines);
+        let file = self.state.export_policy(&permissions, Vec::new(), self.now).unwrap();
+        let all_lines = file.scope.iter().map(|names| format!("scope {names}")).chain(file.lines);
         all_lines.map(|line| line + "\n").collect()
     }
 
