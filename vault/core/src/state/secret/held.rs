@@ -97,25 +97,11 @@ impl State {
     fn assignment(&self, task: &Task, orders: &mut CanaryOrders) -> Assignment {
         let spec = self.spec_to_send(task);
         let grants = spec.map_or(&[][..], |spec| &spec.grants);
-        let is_displaced = self.is_displaced(task);
-        let versions: Vec<_> = if is_displaced {
+        // A copy that has lost its place gets nothing new.
+        let versions: Vec<_> = if self.is_displaced(task) {
             vec![None; grants.len()]
         } else {
             grants.iter().map(|grant| self.version_for(task, grant, orders)).collect()
-        };
-
-        let reached = task.status.state;
-        let desired = if self.services.get(task.service.object()).is_none() {
-            // Do not wait for the scheduler. The node could report a volume's copy as ended first,
-            // and would then never be told to remove its files.
-            task.desired.max(TaskState::Remove)
-        } else if task.is_draining && spec.is_some() && !reached.has_ended() {
-            // It keeps running until the catalog's clients have stopped sending it requests.
-            TaskState::Running
-        } else if is_displaced {
-            task.desired.max(TaskState::Shutdown)
-        } else {
-            task.desired
         };
 
         let (seen, changed_at) = self.last_change(task.service, grants);
@@ -125,14 +111,31 @@ impl State {
         };
         Assignment {
             facts: Some(Arc::new(self.task_metadata(task))),
-            desired,
+            desired: self.state_to_send(task),
             volume: self.volume_assignment(task, &versions),
-            reached,
+            reached: task.status.state,
             versions,
             seen,
             changed_at,
             certificates_revision,
             spec: spec.cloned(),
+        }
+    }
+
+    /// Returns the state that a task's node should bring it to.
+    fn state_to_send(&self, task: &Task) -> TaskState {
+        let has_ended = task.status.state.has_ended();
+        if self.services.get(task.service.object()).is_none() {
+            // Do not wait for the scheduler. The node could report a volume's copy as ended first,
+            // and would then never be told to remove its files.
+            task.desired.max(TaskState::Remove)
+        } else if task.is_draining && self.spec_to_send(task).is_some() && !has_ended {
+            // It keeps running until the catalog's clients have stopped sending it requests.
+            TaskState::Running
+        } else if self.is_displaced(task) {
+            task.desired.max(TaskState::Shutdown)
+        } else {
+            task.desired
         }
     }
 

@@ -206,10 +206,11 @@ impl State {
         };
         variables.service = Some(service.spec.name.as_str().to_ascii_lowercase());
         let profile = self.workload.profile(&grant.profile)?;
+        // A shared certificate is replaced even if its record has been dropped.
+        let is_renewal = record.is_some() || shared.is_some();
         let request = CertificateRequest {
             owner: service.certificate_owner(),
-            // A shared certificate is replaced even if its record has been dropped.
-            replaces: latest.filter(|_| record.is_some() || shared.is_some()),
+            replaces: if is_renewal { latest } else { None },
             ..grant.request(&profile, requester, variables)?
         };
 
