@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_agent::log_broker::{Broker, LogQuery, LogReceiver};
+use coffer_agent::log_broker::{LogQuery, LogReceiver};
 use coffer_agent::{LINE_KIB_MAX, LogLine, Range, TaskSelection};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::WORKER_CALL_MAX;
@@ -36,6 +36,8 @@ const WORKER_LOGS_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum interval between scans of a service's tasks, however often the state changes.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
+/// The start of the error that lists the nodes whose logs are missing.
+const MISSING_NODES: &str = "logs from these nodes are missing because they are unreachable: ";
 
 pub(in crate::api) type Chunks = ReceiverStream<Result<LogsChunk, Status>>;
 type Sender = mpsc::Sender<Result<LogsChunk, Status>>;
@@ -71,8 +73,7 @@ pub(in crate::api) fn from_all_nodes(
         while let Some(result) = sources.join_next().await {
             missing.extend(result.unwrap_or_default());
         }
-        let intro = "logs from these nodes are missing because they are unreachable: ";
-        report_missing(intro, missing, &chunks).await;
+        report_missing(missing, &chunks).await;
     };
     (ReceiverStream::new(receiver), work)
 }
@@ -88,8 +89,7 @@ pub(in crate::api) fn from_this_manager(
     let work = async move {
         let local = stream_local(output, service, range, chunks.clone());
         tokio::select! {
-            // The requesting manager merges this list with others, and words the error.
-            missing = local => report_missing("", missing, &chunks).await,
+            missing = local => report_missing(missing, &chunks).await,
             () = chunks.closed() => {}
         }
     };
@@ -97,11 +97,11 @@ pub(in crate::api) fn from_this_manager(
 }
 
 /// Ends the stream with an error if any nodes are missing, so that partial output does not look
-/// complete. Its message is `intro`, followed by the nodes.
-async fn report_missing(intro: &str, missing: BTreeSet<String>, chunks: &Sender) {
+/// complete.
+async fn report_missing(missing: BTreeSet<String>, chunks: &Sender) {
     if !missing.is_empty() {
         let nodes = missing.into_iter().collect::<Vec<_>>().join(", ");
-        let status = Status::unavailable(format!("{intro}{nodes}"));
+        let status = Status::unavailable(format!("{MISSING_NODES}{nodes}"));
         // The client may have disconnected.
         chunks.send(Err(ErrorReason::MissingLogs.attach(status))).await.ok();
     }
@@ -156,14 +156,17 @@ async fn stream_remote(
         if !range.follow {
             let status = outcome.err()?;
             return Some(match ErrorReason::of(&status) {
-                // The manager responded, and its message lists the workers that it cannot reach.
-                Some(ErrorReason::MissingLogs) => status.message().to_owned(),
+                // The manager responded, so blame only the workers that it cannot reach.
+                Some(ErrorReason::MissingLogs) => status.message().replace(MISSING_NODES, ""),
                 _ => format!("{} ({})", node.hostname, status.message()),
             });
         }
 
         // A followed stream is retried for as long as the service exists.
-        manager.consensus().view().state.services().get(service.object())?;
+        let exists = manager.consensus().view().state.services().get(service.object()).is_some();
+        if !exists {
+            return None;
+        }
         tokio::select! {
             () = sleep(RETRY_DELAY) => {}
             () = chunks.closed() => return None,
@@ -179,7 +182,8 @@ async fn relay(
 ) -> Result<(), Status> {
     while let Some(chunk) = stream.message().await? {
         let timestamp = u64::try_from(chunk.at).unwrap_or(0);
-        (range.tail, range.since) = (None, range.since.max(timestamp.saturating_add(1)));
+        range.tail = None;
+        range.since = range.since.max(timestamp.saturating_add(1));
         if chunks.send(Ok(chunk)).await.is_err() {
             break;
         }
@@ -193,7 +197,7 @@ async fn stream_local(
     range: Range,
     chunks: Sender,
 ) -> BTreeSet<String> {
-    let OutputSources { manager, local, broker } = &output;
+    let OutputSources { manager, local, .. } = &output;
     let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let tasks = || {
         let view = manager.consensus().view();
@@ -204,7 +208,7 @@ async fn stream_local(
     };
     let local_lines = local.stream_lines(range, tasks, lines);
     let forwarding = forward_lines(manager, receiver, &chunks);
-    let worker_lines = stream_worker_logs(manager, broker, service, range, &chunks);
+    let worker_lines = stream_worker_logs(&output, service, range, &chunks);
     let ((), (), missing) = tokio::join!(local_lines, forwarding, worker_lines);
     missing
 }
@@ -246,16 +250,22 @@ pub(in crate::api) fn chunk(line: LogLine) -> LogsChunk {
 /// Requests the service's logs from workers, including those that get tasks later. Returns the
 /// workers whose logs are missing.
 async fn stream_worker_logs(
-    manager: &Arc<Manager>,
-    broker: &Arc<Broker>,
+    output: &OutputSources,
     service: ServiceId,
     range: Range,
     chunks: &Sender,
 ) -> BTreeSet<String> {
-    let mut views = manager.consensus().views();
-    let mut requests = WorkerRequests::default();
-    let is_leader = manager.consensus().raft_status().is_leader;
-    let started_at = clock::now().nanos();
+    let consensus = output.manager.consensus();
+    let mut views = consensus.views();
+    let mut requests = WorkerRequests {
+        service,
+        range,
+        is_leader: consensus.raft_status().is_leader,
+        started_at_nanos: clock::now().nanos(),
+        requested: BTreeSet::new(),
+        since: BTreeMap::new(),
+        responses: JoinSet::new(),
+    };
 
     loop {
         let view = views.borrow_and_update().clone();
@@ -263,29 +273,7 @@ async fn stream_worker_logs(
             return BTreeSet::new();
         }
 
-        let mut missing = BTreeSet::new();
-        for ((node, since), tasks) in requests.unrequested(&view.state, service) {
-            // Past output comes through the leader, so other managers ask only for new lines.
-            let resume_from = since.or_else(|| (!is_leader).then_some(started_at));
-            let range = resume_from.map_or(range, |since| Range { tail: None, since, ..range });
-
-            let requested_at = clock::now().nanos();
-            let query = LogQuery { tasks: tasks.clone(), range };
-            if let Some(receiver) = broker.subscribe(node, query) {
-                requests.requested.extend(&tasks);
-                let manager = Arc::clone(manager);
-                let forwarding =
-                    forward_worker_logs(manager, receiver, tasks, range, chunks.clone());
-                requests.responses.spawn(forwarding);
-            } else if is_leader && let Some(node) = view.state.node(node) {
-                missing.insert(node.hostname.clone());
-            } else {
-                // The worker is connected to another manager, which is relaying its output. If it
-                // connects here later, resume from this time.
-                requests.since.extend(tasks.into_iter().map(|task| (task, requested_at)));
-            }
-        }
-
+        let mut missing = requests.send(output, &view.state, chunks);
         if !range.follow {
             missing.extend(requests.wait_for_all(&view.state).await);
             return missing;
@@ -300,7 +288,7 @@ async fn stream_worker_logs(
                 if changed.is_err() { return BTreeSet::new() }
             }
             Some(joined) = requests.responses.join_next() => {
-                requests.handle_result(joined.ok(), &manager.consensus().view().state);
+                requests.handle_result(joined.ok(), &consensus.view().state);
             }
             () = sleep(RETRY_DELAY) => {}
             () = chunks.closed() => return BTreeSet::new(),
@@ -309,8 +297,11 @@ async fn stream_worker_logs(
 }
 
 /// The log requests that have been sent to workers.
-#[derive(Default)]
 struct WorkerRequests {
+    service: ServiceId,
+    range: Range,
+    is_leader: bool,
+    started_at_nanos: u64,
     requested: BTreeSet<TaskId>,
     /// The time to resume from, for tasks whose node disconnected.
     since: BTreeMap<TaskId, u64>,
@@ -324,14 +315,42 @@ struct WorkerResult {
 }
 
 impl WorkerRequests {
+    /// Requests the logs of the tasks that have no request yet. Returns the hostnames of the
+    /// workers that are known to be unreachable.
+    fn send(&mut self, output: &OutputSources, state: &State, chunks: &Sender) -> BTreeSet<String> {
+        let mut missing = BTreeSet::new();
+        for ((node, resume_at), tasks) in self.unrequested(state) {
+            let range = match resume_at {
+                Some(since) => Range { tail: None, since, ..self.range },
+                None if self.is_leader => self.range,
+                // Past output comes through the leader, so other managers ask only for new lines.
+                None => Range { tail: None, since: self.started_at_nanos, ..self.range },
+            };
+
+            let requested_at = clock::now().nanos();
+            let query = LogQuery { tasks: tasks.clone(), range };
+            if let Some(lines) = output.broker.subscribe(node, query) {
+                self.requested.extend(&tasks);
+                let manager = Arc::clone(&output.manager);
+                let forwarding = forward_worker_logs(manager, lines, tasks, range, chunks.clone());
+                self.responses.spawn(forwarding);
+            } else if self.is_leader
+                && let Some(node) = state.node(node)
+            {
+                missing.insert(node.hostname.clone());
+            } else {
+                // The worker is connected to another manager, which is relaying its output. If it
+                // connects here later, resume from this time.
+                self.since.extend(tasks.into_iter().map(|task| (task, requested_at)));
+            }
+        }
+        missing
+    }
+
     /// Returns the worker tasks whose logs have not been requested, grouped by node and start time.
-    fn unrequested(
-        &self,
-        state: &State,
-        service: ServiceId,
-    ) -> BTreeMap<(NodeId, Option<u64>), Vec<TaskId>> {
+    fn unrequested(&self, state: &State) -> BTreeMap<(NodeId, Option<u64>), Vec<TaskId>> {
         let mut pending: BTreeMap<_, Vec<TaskId>> = BTreeMap::new();
-        for task in state.tasks().of_service(service) {
+        for task in state.tasks().of_service(self.service) {
             let is_worker = state.node(task.node).is_some_and(|node| node.role == Role::Worker);
             if is_worker && !self.requested.contains(&task.id) {
                 let since = self.since.get(&task.id).copied();

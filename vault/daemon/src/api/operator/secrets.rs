@@ -147,6 +147,7 @@ async fn read_secrets(
     Ok(Response::new(v1::ReadValuesResponse { values: values.collect(), index }))
 }
 
+/// Describes a secret or config with its versions and holders. Only a config includes its value.
 async fn inspect_secret(
     daemon: &Daemon,
     class: Class,
@@ -163,9 +164,11 @@ async fn inspect_secret(
     let mut value =
         convert::value_with_versions(&view.state, &permissions, class, object, manager.now());
     holders::add_holder_details(&view.state, &permissions, object, &mut value);
-    value.is_unreadable = (object.current_version())
-        .is_none_or(|version| !view.state.is_readable(object, version, manager.now()));
+    let current = object.current_version();
+    value.is_unreadable =
+        current.is_none_or(|version| !view.state.is_readable(object, version, manager.now()));
     value.certificate_expires_at = manager.metrics().stored_certificates.expires_at(class, object);
+
     if class == Class::Config {
         value.data = convert::data(&manager, &permissions, object)?;
     } else {
@@ -186,10 +189,8 @@ async fn remove_secret(
     request: Request<v1::RemoveSecretRequest>,
 ) -> ChangeResult {
     let context = request_context(&request);
-    let manager = daemon.manager()?;
-    Ok(change_response(
-        manager.remove_secret(context, class, &request.into_inner().reference).await?,
-    ))
+    let reference = request.into_inner().reference;
+    Ok(change_response(daemon.manager()?.remove_secret(context, class, &reference).await?))
 }
 
 fn parse_version(class: Class, version: v1::NewVersion) -> Result<NextVersion, RequestError> {
@@ -204,26 +205,32 @@ fn parse_version(class: Class, version: v1::NewVersion) -> Result<NextVersion, R
     })
 }
 
+/// Stores new versions. With `only_changed`, values that equal the current ones are skipped.
 async fn rotate_secrets(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::RotateSecretsRequest>,
 ) -> Reply<v1::RotateSecretsResponse> {
-    let context = idempotent_context(&request, &request.get_ref().request_id)?;
-    let context = context.forced_if(request.get_ref().force);
+    let v1::RotateSecretsRequest { force, only_changed, .. } = *request.get_ref();
+    let context = idempotent_context(&request, &request.get_ref().request_id)
+        .map(|context| context.forced_if(force));
     if request.get_ref().batch.is_some() {
-        return Box::pin(change_secrets(daemon, context, class, request.into_inner())).await;
+        return Box::pin(change_secrets(daemon, context?, class, request.into_inner())).await;
     }
-    let only_changed = request.get_ref().only_changed;
     let baseline = if only_changed { Some(daemon.view_for(&request).await?) } else { None };
 
+    // Check the size and shape of the request first, and then its ID and its values.
     let v1::RotateSecretsRequest { versions, keep_pending, label, canary, merge, .. } =
         request.into_inner();
-    let mut versions = parse_versions(class, versions, merge)?;
-    let label = non_empty(&label)
-        .map(VersionLabel::parse_custom)
-        .transpose()
-        .map_err(RequestError::from)?;
+    let requested = check_batch_size(versions)?;
+    if merge && !matches!(requested.as_slice(), [only] if only.is_object) {
+        return Err(RequestError::Merge.into());
+    }
+    let context = context?;
+    let parsed = requested.into_iter().map(|version| parse_version(class, version));
+    let mut versions = parsed.collect::<Result<Vec<_>, _>>()?;
+    let label = non_empty(&label).map(VersionLabel::parse_custom).transpose();
+    let label = label.map_err(RequestError::from)?;
     let readers =
         if keep_pending || canary > 0 { Readers::First(saturate(canary)) } else { Readers::All };
 
@@ -233,25 +240,18 @@ async fn rotate_secrets(
     if let Some((_, view, permissions)) = baseline {
         // A comparison confirms a guess of the value, so it is charged unless the call succeeds.
         let charge = manager.charge_guess(&context, &permissions)?;
-        let mut compared = Vec::new();
-        is_stored.clear();
-        for version in std::mem::take(&mut versions) {
-            let object = resolve_writable(&view.state, &permissions, class, &version.reference)?;
-            let is_new = is_change(&manager, class, object, &version, merge)?;
-            compared.push(object.id);
-            is_stored.push(is_new);
-            if is_new {
-                versions.push(version);
-            }
-        }
+        let Comparison { objects, is_new } =
+            retain_changed(&manager, &view.state, &permissions, class, &mut versions, merge)?;
 
         if versions.is_empty() {
             charge.refund();
-            let numbers = vec![0; is_stored.len()];
+            // The number 0 means that no version was stored.
+            let numbers = vec![0; objects.len()];
             let index = view.state.index();
             let response = v1::RotateSecretsResponse { numbers, index, ..Default::default() };
-            return Ok(convert::response_for_objects(response, compared));
+            return Ok(convert::response_for_objects(response, objects));
         }
+        is_stored = is_new;
         guess = Some(charge);
     }
 
@@ -266,17 +266,33 @@ async fn rotate_secrets(
     Ok(rotate_response(&manager, &context, changed, is_stored))
 }
 
-/// Parses the new values of a rotation. A merge patch must be a single JSON object.
-fn parse_versions(
+/// The result of comparing new values with the current ones, in the order of the request.
+#[derive(Default)]
+struct Comparison {
+    objects: Vec<ObjectId>,
+    is_new: Vec<bool>,
+}
+
+/// Removes the versions that would change nothing. The caller must be allowed to write them all.
+fn retain_changed(
+    manager: &Manager,
+    state: &State,
+    permissions: &Permissions,
     class: Class,
-    versions: Vec<v1::NewVersion>,
+    versions: &mut Vec<NextVersion>,
     is_patch: bool,
-) -> Result<Vec<NextVersion>, RequestError> {
-    let versions = check_batch_size(versions)?;
-    if is_patch && !matches!(versions.as_slice(), [only] if only.is_object) {
-        return Err(RequestError::Merge);
+) -> Result<Comparison, Status> {
+    let mut comparison = Comparison::default();
+    for version in std::mem::take(versions) {
+        let object = resolve_writable(state, permissions, class, &version.reference)?;
+        let is_new = is_change(manager, class, object, &version, is_patch)?;
+        comparison.objects.push(object.id);
+        comparison.is_new.push(is_new);
+        if is_new {
+            versions.push(version);
+        }
     }
-    versions.into_iter().map(|version| parse_version(class, version)).collect()
+    Ok(comparison)
 }
 
 /// Builds the response to a rotation. `is_stored` says which of the requested values were stored.
@@ -339,6 +355,7 @@ async fn change_secrets(
     Ok(Response::new(v1::RotateSecretsResponse { index, notices, ..Default::default() }))
 }
 
+/// Validates a batch, together with the request's new versions of existing secrets.
 fn parse_batch(
     class: Class,
     batch: v1::SecretBatch,
@@ -444,6 +461,7 @@ async fn destroy_version(
     Ok(change_response(manager.destroy_version(context, class, &reference, number, force).await?))
 }
 
+/// Changes an object's labels, version limit or expiry, but never its value.
 async fn update_secret(
     daemon: &Daemon,
     class: Class,
@@ -453,6 +471,7 @@ async fn update_secret(
     let view_future = daemon.view_for(&request);
     let v1::UpdateSecretRequest { reference, expected, labels, version_limit, same, expiry } =
         request.into_inner();
+
     if let Some(unchanged) = same {
         // Docker's clients send back the whole object, but may only change its labels.
         let value = Plaintext::new(unchanged.value);
