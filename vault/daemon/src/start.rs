@@ -207,22 +207,12 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let InheritedTasks { shared, tasks } = coffer_agent::inherit(inherited, &context)?;
 
     let systemd = std::env::var_os("NOTIFY_SOCKET");
-    // The paths that are hidden from tasks must be absolute.
-    args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
-    args.run_dir = std::path::absolute(&args.run_dir).map_err(StartError::Path)?;
-    let state_dir = StateDir::acquire(&args.state_dir)?;
     let is_rootless = args.rootless && !is_root;
-    if is_rootless && args.runner == Runner::Docker {
-        return Err(StartError::RootlessEngine);
-    }
-    let run_dir = RunDir::prepare(&args.run_dir, is_rootless)?;
-    coffer_manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
+    let (state_dir, run_dir) = prepare_dirs(&mut args, is_rootless)?;
 
     let delivery = match shared {
         Some(shared) => Delivery::from_inherited(shared, context),
-        // A dedicated manager runs no tasks, so it does not need FUSE.
-        None if args.dedicated => Delivery::start(false, true, context)?,
-        None => start_delivery(args.delivery, context)?,
+        None => start_delivery(&args, context)?,
     };
     opens.write_to(&state_dir.path().join(secret_access::DIRECTORY)).map_err(StartError::Opens)?;
     let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
@@ -249,6 +239,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         volumes.serve_docker().map_err(StartError::Volumes)?;
     }
 
+    // Report readiness only now that the sockets exist.
     supervisor.notify_serving();
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
     systemd::notify(systemd.as_deref(), READY);
@@ -257,6 +248,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let unlock_task = daemon.start_auto_unlock();
     let served = serve_until_stopped(socket, remote, &daemon, stop_signal, systemd).await;
 
+    // Shut down in order even if the server failed, and only then report its error.
     if let Some(volumes) = &volumes {
         volumes.stop_serving();
     }
@@ -270,6 +262,21 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     // If this fails, the next start replaces the stale socket.
     std::fs::remove_file(run_dir.socket()).ok();
     served.map_err(StartError::Serve)
+}
+
+/// Locks the state directory and prepares the run directory. Their paths in `args` become absolute,
+/// which is needed to hide them from tasks.
+fn prepare_dirs(args: &mut Args, is_rootless: bool) -> Result<(StateDir, RunDir), StartError> {
+    args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
+    args.run_dir = std::path::absolute(&args.run_dir).map_err(StartError::Path)?;
+
+    let state_dir = StateDir::acquire(&args.state_dir)?;
+    if is_rootless && args.runner == Runner::Docker {
+        return Err(StartError::RootlessEngine);
+    }
+    let run_dir = RunDir::prepare(&args.run_dir, is_rootless)?;
+    coffer_manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
+    Ok((state_dir, run_dir))
 }
 
 /// Serves the API until `stop_signal` completes, and then gives open calls time to finish.
@@ -380,10 +387,13 @@ fn build_config(
 }
 
 /// Starts the best delivery method that this kernel supports, with a warning if FUSE is missing.
-fn start_delivery(
-    method: Option<DeliveryMethod>,
-    context: DeliveryContext,
-) -> Result<Delivery, StartError> {
+fn start_delivery(args: &Args, context: DeliveryContext) -> Result<Delivery, StartError> {
+    if args.dedicated {
+        // A dedicated manager runs no tasks, so it uses memory and does not probe for FUSE.
+        return Ok(Delivery::start(false, true, context)?);
+    }
+
+    let method = args.delivery;
     let has_fuse = match (coffer_fusefs::probe(), method) {
         (Ok(()), _) => true,
         (Err(error), Some(DeliveryMethod::Fuse)) => return Err(StartError::NoFuse(error)),

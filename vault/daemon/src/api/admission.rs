@@ -89,7 +89,8 @@ pub(super) async fn admit(
     }
 
     let newest = if allows_stale(call, freshness, is_remote) {
-        // Box this rare path, so that it does not enlarge every call's future.
+        // Try to catch up, but fall back to local state. This rare path is boxed, so that it does
+        // not enlarge every call's future.
         let caught_up =
             Box::pin(timeout(FRESH_PERMISSIONS_TIMEOUT, manager.consensus().catch_up())).await;
         caught_up.ok().and_then(Result::ok)
@@ -144,10 +145,11 @@ fn require(permissions: &Permissions, rule: CallRule) -> Result<(), AccessRefusa
         CallRule::Permission(verb, kind) => permissions.require_some(verb, kind),
         CallRule::Admin(reason) => {
             permissions.require_login()?;
-            if permissions.require(&RequiredPermission::on_all(Verb::Write, Kind::Cluster)).is_ok()
-            {
+            let admin = RequiredPermission::on_all(Verb::Write, Kind::Cluster);
+            if permissions.require(&admin).is_ok() {
                 return Ok(());
             }
+
             let allowed =
                 if permissions.identity().is_some() { "root and admins over '*'" } else { "root" };
             let text = format!("only {allowed} may do this: {reason}. Retry as root");

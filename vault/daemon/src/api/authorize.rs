@@ -339,6 +339,7 @@ struct CallAudit {
 }
 
 impl CallAudit {
+    /// Identifies a request's call and its caller, and chooses the key that it is charged to.
     fn from_request(daemon: &Daemon, request: &Request<Body>) -> Self {
         let call = Call::from_path(request.uri().path());
         // Without a peer, the actor matches no user and has no kind, so every call is refused.

@@ -125,6 +125,7 @@ pub(super) fn unlock_status(error: UnlockError) -> Status {
     Status::new(code, chain(&error))
 }
 
+/// Converts a failed join to a status. Only a rejected token gets a reason for clients to match.
 fn join_status(error: &JoinError) -> Status {
     let code = match error {
         JoinError::TokenRefused(text) => {

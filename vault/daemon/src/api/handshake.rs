@@ -127,7 +127,7 @@ impl Handshaker {
     }
 
     /// Reads the greeting, and then either completes the handshake or forwards the connection. Each
-    /// step fails if the connection loses its slot.
+    /// step fails if the connection loses its slot. Returns `None` for a forwarded connection.
     async fn try_handshake(
         &self,
         wire: Wire,
@@ -138,8 +138,10 @@ impl Handshaker {
         let deadline = Instant::now() + TIMEOUT;
         wire.set_nodelay()?;
 
+        // The three errors are the loss of the slot, the timeout, and a failed read.
         let reading = timeout_at(deadline, NewConnection::read(wire));
         let connection = slot.run_while_held(reading).await???;
+
         let origin = self.slots.origin(peer, connection.route);
         let is_direct = connection.route == Route::Direct;
         if !is_direct {
@@ -150,6 +152,7 @@ impl Handshaker {
         // Allocate the large futures only now, because many connections may never send anything.
         let routing = Box::pin(async {
             let greeting = timeout_at(deadline, connection.read_greeting()).await??;
+            // Routing does not wait for the peer, so it must not count as a stall.
             *stall.lock() = None;
             io::Result::Ok(greeting.route(origin.address, &self.daemon).await)
         });
@@ -221,6 +224,7 @@ impl Handshaker {
         }
 
         let slot = self.slots.connection_slot(from, (rank, limit_key));
+        // Only a direct connection proves its address.
         let peer = NodePeer { proven: identity, address: is_direct.then_some(from), origin: from };
         Ok(Connection::new(stream, peer, rank, close_signal, slot))
     }

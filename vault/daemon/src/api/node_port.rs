@@ -62,6 +62,7 @@ pub fn serve_nodes(
     Box::pin(serve(port, tls, rpc_handler, daemon, stop))
 }
 
+/// Accepts connections and runs the three servers that they are queued for, until `stop` completes.
 async fn serve(
     port: NodePort,
     tls: Arc<Tls>,

@@ -227,6 +227,7 @@ impl hyper::body::Body for MeteredRequest {
         if let Some(Ok(frame)) = &mut frame
             && let Some(data) = frame.data_mut()
         {
+            // If a message ends inside this frame, hold back the bytes after it for the next poll.
             let missing = self.missing;
             self.track_messages(data)?;
             let ends_in_frame = 0 < missing && missing < data.len();

@@ -92,32 +92,30 @@ impl Waiters {
         }
     }
 
-    /// Runs until no query is left, or this node stops being a manager.
-    async fn follow(
-        self: Arc<Self>,
-        manager: Arc<Manager>,
-        mut cursor: EventCursor,
-    ) -> ControlFlow<()> {
+    /// Wakes the queries that each new log entry concerns, and checks their permissions at
+    /// intervals. Runs until no query is left, or this node stops being a manager.
+    async fn follow(self: Arc<Self>, manager: Arc<Manager>, mut cursor: EventCursor) {
         let mut applied = manager.consensus().events().applied();
         let mut check_at = Instant::now();
         let mut had_leader_at = Instant::now();
-        let mut catalog_index = 0;
+        let mut seen_catalog_index = 0;
 
         loop {
             let throttle = Throttle::begin();
-            let index = *applied.borrow_and_update();
+            // Read the index before the events, so that the cursor never skips an entry.
+            let applied_index = *applied.borrow_and_update();
             let names = changed_configs(&manager, cursor);
-            let new_index = manager.consensus().with_state(State::catalog_index);
-            self.wake(names.as_ref(), new_index != catalog_index);
-            cursor = EventCursor::after(index);
-            catalog_index = new_index;
+            let catalog_index = manager.consensus().with_state(State::catalog_index);
+            self.wake(names.as_ref(), catalog_index != seen_catalog_index);
+            cursor = EventCursor::after(applied_index);
+            seen_catalog_index = catalog_index;
 
-            if check_at <= Instant::now() {
-                check_at = Instant::now() + CHECK_INTERVAL;
-                let leader = manager.consensus().raft_status().leader;
-                had_leader_at = leader.map_or(had_leader_at, |_| Instant::now());
-                let is_leaderless = had_leader_at.elapsed() > MAJORITY_TIMEOUT;
-                self.check(&manager, is_leaderless)?;
+            let now = Instant::now();
+            if check_at <= now {
+                match self.check(&manager, &mut had_leader_at) {
+                    ControlFlow::Continue(()) => check_at = now + CHECK_INTERVAL,
+                    ControlFlow::Break(()) => return,
+                }
             }
 
             // Pause, and then wait for a new log entry or the next check.
@@ -137,8 +135,14 @@ impl Waiters {
         }
     }
 
-    /// Wakes the queries whose permissions have changed. Breaks if the task is no longer needed.
-    fn check(&self, manager: &Arc<Manager>, is_leaderless: bool) -> ControlFlow<()> {
+    /// Wakes the queries whose permissions have changed, and tells them if there has been no leader
+    /// for too long. Breaks if the task is no longer needed.
+    fn check(&self, manager: &Arc<Manager>, had_leader_at: &mut Instant) -> ControlFlow<()> {
+        if manager.consensus().raft_status().leader.is_some() {
+            *had_leader_at = Instant::now();
+        }
+        let is_leaderless = had_leader_at.elapsed() > MAJORITY_TIMEOUT;
+
         let is_serving = self.daemon.manager().is_ok_and(|current| Arc::ptr_eq(&current, manager));
         let view = manager.consensus().view();
         let mut channels = self.channels.lock();

@@ -189,12 +189,8 @@ impl AssignmentStream {
         unused.extend(started.flat_map(|(_, templates)| templates));
 
         for (class, id) in unused {
-            self.add_value(
-                AssignmentAction::Remove,
-                class,
-                AssignedValue { id, ..Default::default() },
-            )
-            .await?;
+            let value = AssignedValue { id, ..Default::default() };
+            self.add_value(AssignmentAction::Remove, class, value).await?;
         }
         Ok(())
     }
@@ -250,9 +246,9 @@ impl AssignmentStream {
         };
 
         self.rendered.insert(id, rendered.keys().cloned().collect());
-        for ((class, id), value) in rendered {
-            self.add_value(AssignmentAction::Update, class, assigned_value(id, &value, None))
-                .await?;
+        for ((class, value_id), value) in rendered {
+            let assigned = assigned_value(value_id, &value, None);
+            self.add_value(AssignmentAction::Update, class, assigned).await?;
         }
         Ok(Some(outgoing))
     }
@@ -404,6 +400,7 @@ pub(in crate::api) fn reports(
     Ok(newest.into_values().collect())
 }
 
+/// Validates and sanitizes a node's report on one task. It is dated by this manager's clock.
 fn parse_task_report(
     task: TaskId,
     update: swarmkit::TaskStatusUpdate,
@@ -417,12 +414,9 @@ fn parse_task_report(
     let mut held = BTreeSet::new();
     for reported in update.coffer_held {
         let object = ObjectId::parse(&reported.object)
-            .map_err(|_| Status::invalid_argument("invalid secret or config ID"))?;
-        held.insert(HeldVersion {
-            object,
-            version: reported.version,
-            is_standby: reported.is_standby,
-        });
+            .map_err(|_| invalid("invalid secret or config ID"))?;
+        let version = reported.version;
+        held.insert(HeldVersion { object, version, is_standby: reported.is_standby });
     }
     // Only a task that is starting or running holds any versions.
     let is_active = (TaskState::Starting..=TaskState::Running).contains(&state);

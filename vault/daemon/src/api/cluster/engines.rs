@@ -41,6 +41,7 @@ pub(in crate::api) fn task(
     }
 }
 
+/// Describes a task's container. `registry` holds the credentials for pulling its image.
 fn container_spec(
     spec: &TaskSpec,
     task: &Assignment,

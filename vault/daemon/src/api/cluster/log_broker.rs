@@ -21,6 +21,7 @@ use crate::node::Daemon;
 /// The maximum size of a log line, which matches the limit on Coffer's own nodes.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
+/// Builds the message that tells a node to start or stop publishing output.
 fn subscription_message(event: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
     match event {
         SubscriptionEvent::Close(number) => swarmkit::SubscriptionMessage {
@@ -32,14 +33,11 @@ fn subscription_message(event: SubscriptionEvent) -> swarmkit::SubscriptionMessa
             let task_ids = tasks.iter().map(ToString::to_string).collect();
             let tail = encode_tail(range.tail);
             let since = non_zero(range.since).map(nanos_to_period);
+            let options = swarmkit::LogSubscriptionOptions { follow: range.follow, tail, since };
             swarmkit::SubscriptionMessage {
                 id: number.to_string(),
                 selector: Some(swarmkit::LogSelector { task_ids }),
-                options: Some(swarmkit::LogSubscriptionOptions {
-                    follow: range.follow,
-                    tail,
-                    since,
-                }),
+                options: Some(options),
                 close: false,
             }
         }

@@ -31,8 +31,7 @@ impl Peers for Daemon {
         let manager = self.manager()?;
         let mut request = request.into_inner();
 
-        let local = manager.membership();
-        if request.cluster_id != local.cluster.as_str() {
+        if request.cluster_id != manager.membership().cluster.as_str() {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
         let tip = request.tip.take().map(decode_tip).transpose().map_err(invalid)?;
@@ -41,6 +40,7 @@ impl Peers for Daemon {
         let (removed, present): (Vec<_>, Vec<_>) = listed_members(&request)
             .partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
 
+        // The caller may be a member, a manager that is still joining, or a member with a new key.
         let member = manager.dialer().peer_by_key(key);
         let caller = member
             .or_else(|| find_admitted(&view.state, present, key))
@@ -52,28 +52,38 @@ impl Peers for Daemon {
             manager.consensus().stamps().record_peer(raft_id, time, PROBE_TIMEOUT / 2);
         }
 
-        let is_key_old = caller.is_none() && is_key_old(&manager, &request, key);
+        let is_key_old = caller.is_none() && has_old_key(&manager, &request, key);
+        // A recognized caller may have moved to another address.
         if let Some(caller) = caller
             && let Ok(addr) = address::parse(&request.addr, 0)
         {
             manager.verify_address(caller, key, addr.to_string());
         }
 
+        // A demoted manager keeps its node record, but a deleted one does not.
         let deleted = removed.iter().filter(|(id, _)| view.state.node(*id).is_none());
         Ok(Response::new(v1::ProbeResponse {
             deleted: deleted.map(|(_, raft_id)| *raft_id).collect(),
-            node_id: local.node.to_string(),
-            clock: clock::now().nanos(),
-            is_key_old,
-            addr: manager.probed_address(),
-            recovery_epoch: local.recovery_epoch,
-            leader: manager.consensus().raft_status().leader,
-            tip: view.tip().map(encode_tip),
-            contradicts_tip: tip.is_some_and(|tip| view.contradicts(&tip)),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
-            rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
+            is_key_old,
+            contradicts_tip: tip.is_some_and(|tip| view.contradicts(&tip)),
             membership: caller.is_some().then(|| members_with_addresses(&manager, &view)),
+            ..describe_manager(&manager, &view)
         }))
+    }
+}
+
+/// Returns the part of a response that is the same for every caller.
+fn describe_manager(manager: &Manager, view: &View) -> v1::ProbeResponse {
+    v1::ProbeResponse {
+        node_id: manager.membership().node.to_string(),
+        clock: clock::now().nanos(),
+        addr: manager.probed_address(),
+        recovery_epoch: manager.membership().recovery_epoch,
+        leader: manager.consensus().raft_status().leader,
+        tip: view.tip().map(encode_tip),
+        rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
+        ..v1::ProbeResponse::default()
     }
 }
 
@@ -118,7 +128,7 @@ fn authenticate_by_rollovers(
 }
 
 /// Returns whether the caller claims to be a known member, but has neither its key nor a successor.
-fn is_key_old(manager: &Manager, request: &v1::ProbeRequest, key: KeyPin) -> bool {
+fn has_old_key(manager: &Manager, request: &v1::ProbeRequest, key: KeyPin) -> bool {
     let Ok(id) = NodeId::parse(&request.node_id) else { return false };
     let Some(member) = manager.dialer().known_member(id) else { return false };
     request.members.iter().any(|listed| listed.raft_id == member.raft_id)

@@ -9,7 +9,7 @@ use crate::api::operator::api_port::local_listener;
 use crate::api::operator::status::warning;
 use crate::metrics::cluster_health::ClusterHealth;
 
-/// Returns this manager's report.
+/// Returns what this manager tells the others about its health and its view of Raft.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
     let ClusterHealth { view, raft_status, facts, .. } = ClusterHealth::from_local_state(manager);
 
@@ -24,16 +24,14 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
     });
 
     let warnings = local_warnings(&facts).into_iter().map(warning);
-    let latest_digests = manager.consensus().digests().latest().into_iter();
-    let digests = latest_digests.map(|StateDigest { index, version, digest }| v1::StateDigest {
-        index,
-        version,
-        digest,
-    });
+    let mut digests = Vec::new();
+    for StateDigest { index, version, digest } in manager.consensus().digests().latest() {
+        digests.push(v1::StateDigest { index, version, digest });
+    }
 
     v1::ReportResponse {
         has_conflict: facts.conflict_index.is_some(),
-        digests: digests.collect(),
+        digests,
         election_timeout_ms: raft_status.election_timeout.millis(),
         term: raft_status.term,
         leader_id: raft_status.leader_member().map_or_default(|member| member.node_id.clone()),

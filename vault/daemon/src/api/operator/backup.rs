@@ -70,9 +70,7 @@ impl Backup for Daemon {
         let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         // The header goes ahead of the file, in a message of its own.
         let first = v1::SaveBackupResponse { header: Some(header.into()), data: Vec::new() };
-        sender
-            .try_send(Ok(first))
-            .map_err(|_| Status::internal("the response stream is closed"))?;
+        sender.try_send(Ok(first)).map_err(|_| internal("the response stream is closed"))?;
 
         spawn_blocking(move || {
             let _permit = permit;
@@ -137,12 +135,10 @@ impl Backup for Daemon {
             hostname: node.hostname.clone(),
             was_manager: node.role == Role::Manager,
         });
+        let dormant_nodes = dormant.collect();
         let newer_files =
             view.state.newer_files().map(|(_, file)| file).take(FILES_LISTED_MAX).collect();
-        Ok(Response::new(v1::FinishRestoreResponse {
-            dormant_nodes: dormant.collect(),
-            newer_files,
-        }))
+        Ok(Response::new(v1::FinishRestoreResponse { dormant_nodes, newer_files }))
     }
 
     async fn restore_secrets(

@@ -52,6 +52,8 @@ impl v1::catalog_server::Catalog for Daemon {
         instances.retain(|instance| !query.only_passing || instance.health() == Health::Passing);
         listing::retain_tagged(&mut instances, &query.tags);
 
+        // To fit in a response, a single service drops instances, and a wider listing drops tags
+        // and metadata.
         if matches!(query.scope, Some(Scope::Service(_))) {
             listing::truncate(&mut instances);
         } else {

@@ -104,6 +104,7 @@ impl Cluster for Daemon {
         let settings = parse_first_settings(request.settings.take(), is_owner)?;
         validate_init(&request, &settings, is_owner)?;
 
+        // A dry run shows what forcing a new cluster would recover.
         if request.dry_run {
             let preview = self.preview_force().await.map_err(errors::force_status)?;
             let recoverable = Some(recoverable_state(preview));
@@ -114,19 +115,17 @@ impl Cluster for Daemon {
         }
 
         if request.if_missing {
+            let availability = nodes::availability(request.availability());
             let node = NodeSettings {
                 advertise_addr: &request.advertise_addr,
                 volumes: volumes.is_some(),
-                availability: request
-                    .availability
-                    .map(|_| nodes::availability(request.availability())),
+                // Compare the availability only if the request sets it.
+                availability: request.availability.and(Some(availability)),
             };
             let exists = self.has_cluster(node, request.autolock, settings.clone()).await;
             if exists.map_err(errors::init_status)? {
-                return Ok(Response::new(InitResponse {
-                    is_unchanged: true,
-                    ..Default::default()
-                }));
+                let response = InitResponse { is_unchanged: true, ..Default::default() };
+                return Ok(Response::new(response));
             }
         }
 
@@ -160,6 +159,7 @@ impl Cluster for Daemon {
             let node = NodeSettings {
                 advertise_addr: &advertise_addr,
                 volumes: volumes.is_some(),
+                // Compare the availability only if the request sets it.
                 availability: request.availability.and(Some(availability)),
             };
             Box::pin(self.has_joined(node, &remote, &token)).await.map_err(errors::init_status)?
@@ -170,27 +170,23 @@ impl Cluster for Daemon {
 
         let outcome = match existing {
             Some(existing) => existing,
-            None => self
-                .join(remote, token, availability, addresses)
-                .await
-                .map_err(errors::init_status)?,
+            None => {
+                let joined = self.join(remote, token, availability, addresses).await;
+                let outcome = joined.map_err(errors::init_status)?;
+                enable(volumes);
+                outcome
+            }
         };
-        if !is_unchanged {
-            enable(volumes);
-        }
 
         let done = outcome.is_complete || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
             (Err(_), Some(worker)) => worker.node_id().to_string(),
+            // The node has left or shut down during the wait.
             (Err(_), None) => return Err(Status::aborted(JOIN_CANCELED)),
         };
-        Ok(Response::new(JoinResponse {
-            node_id,
-            role: outcome.role.to_wire(),
-            done,
-            is_unchanged,
-        }))
+        let role = outcome.role.to_wire();
+        Ok(Response::new(JoinResponse { node_id, role, done, is_unchanged }))
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Reply<LeaveResponse> {
@@ -322,10 +318,8 @@ impl Cluster for Daemon {
         };
 
         let index = manager.consensus().view().state.index();
-        Ok(Response::new(UpdateClusterResponse {
-            pending_key: new_key.as_ref().map(pending_key),
-            index,
-        }))
+        let pending_key = new_key.as_ref().map(pending_key);
+        Ok(Response::new(UpdateClusterResponse { pending_key, index }))
     }
 
     async fn api_port(&self, request: Request<ApiPortRequest>) -> Reply<ApiPortResponse> {

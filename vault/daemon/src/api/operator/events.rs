@@ -49,10 +49,10 @@ impl EventsService for Daemon {
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
 
         let remaining = until.map(|until| clock::between(clock::now(), timestamp(until)));
-        let end = match remaining {
-            _ if only_past || remaining == Some(Duration::ZERO) => End::AtIndex(view.state.index()),
-            Some(remaining) => End::After(remaining),
-            None => End::Never,
+        let end = if only_past || remaining == Some(Duration::ZERO) {
+            End::AtIndex(view.state.index())
+        } else {
+            remaining.map_or(End::Never, End::After)
         };
 
         let after = match after {

@@ -125,12 +125,10 @@ fn summarize(
     let Report { subject, case, title, .. } = report;
     let mut cuts = state.cuts(subject, manager.now());
     cuts.extend(state.join_token_cuts(subject, manager.now()));
+    let title = case.as_ref().map_or(title.as_str(), |case| permissions.case_title(case));
 
     v1::ExposureResponse {
-        subject: case
-            .as_ref()
-            .map_or(title.as_str(), |case| permissions.case_title(case))
-            .to_owned(),
+        subject: title.to_owned(),
         since: nanos(report.since),
         cut: cuts.join(", and "),
         case: case.as_ref().map(|case| encode_case(permissions, case)),
@@ -154,6 +152,7 @@ pub(super) async fn list_cases(
     Ok(v1::ListCasesResponse { cases, next })
 }
 
+/// Opens or removes a case, accepts a gap, or decides about some of the items in a case.
 pub(super) async fn change_case(
     daemon: &Daemon,
     request: Request<v1::ChangeCaseRequest>,
@@ -178,6 +177,7 @@ pub(super) async fn change_case(
             let case = open_case(&manager, context, &permissions, subject, since, note).await?;
             return Ok(v1::ChangeCaseResponse { case, ..Default::default() });
         }
+        // A removal also needs the case, but decides nothing about its items.
         Change::Remove => None,
         Change::Confirm => Some(Decision::Confirm),
         Change::Accept => Some(Decision::Accept),
@@ -236,10 +236,8 @@ async fn open_case(
     // A new join token needs randomness, which applying a command cannot use, so replacing an
     // exposed token takes a second command.
     if manager.read().await?.state.has_default_token(&subject) {
-        manager
-            .rotate_token(RequestContext::default(), Role::Worker)
-            .await
-            .map_err(admit_status)?;
+        let rotated = manager.rotate_token(RequestContext::default(), Role::Worker).await;
+        rotated.map_err(admit_status)?;
     }
 
     manager.advance_case(&subject, Duplicates::for_caller(permissions)).await?;
@@ -247,6 +245,7 @@ async fn open_case(
     Ok(state.exposure().case_of(&subject).map_or(0, |case| case.number))
 }
 
+/// Checks the limits of a change, and that its options fit its kind.
 fn validate_change(request: &v1::ChangeCaseRequest) -> Result<(), Status> {
     let v1::ChangeCaseRequest { items, note, dry_run, .. } = request;
     if items.len() > PATTERNS_MAX {
@@ -379,6 +378,7 @@ fn encode_case(permissions: &Permissions, case: &Case) -> v1::ExposureCase {
     }
 }
 
+/// Describes an item of a report, hiding the holders and reasons that the caller may not see.
 fn encode_entry(
     state: &State,
     permissions: &Permissions,
@@ -387,7 +387,7 @@ fn encode_entry(
 ) -> v1::ExposureItem {
     let item = &entry.item;
     let id = item.secret();
-    let read_versions = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
+    let read = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
 
     let holders = listed_holders(entry);
     let named = holders.iter().take(HOLDERS_NAMED_MAX);
@@ -395,7 +395,10 @@ fn encode_entry(
         named.map(|(service, holder)| describe_holder(state, permissions, service, holder));
 
     // The rotation of a closed item's secret no longer concerns the case.
-    let secret = id.filter(|_| !item.state.is_closed()).and_then(|id| state.secrets().get(id));
+    let secret = match id {
+        Some(id) if !item.state.is_closed() => state.secrets().get(id),
+        _ => None,
+    };
     let rotation = secret.and_then(|secret| secret.rotation());
     let failure = rotation.and_then(|rotation| rotation.failure.clone());
     let blocker = secret.and_then(|secret| state.round_waits_for(secret));
@@ -406,10 +409,7 @@ fn encode_entry(
         state: item.state.to_wire(),
         reason: permissions.reason_text(&item.reason).to_owned(),
         versions: item.versions.clone(),
-        read_versions: read_versions
-            .copied()
-            .filter(|number| item.versions.contains(number))
-            .collect(),
+        read_versions: read.copied().filter(|number| item.versions.contains(number)).collect(),
         holders: descriptions.collect(),
         holder_count: saturate(holders.len()),
         closed: item.closed.as_deref().map(encode_signature),

@@ -123,13 +123,11 @@ fn describe_verdict(state: &State, permissions: &Permissions, verdict: &Verdict)
     }
     rollbacks.sort_by(|a, b| a.name.cmp(&b.name));
 
+    let holder = verdict.holder.as_ref();
     let paused_volume = verdict.paused_volume.clone();
     v1::Verdict {
         state: verdict.state.to_wire(),
-        holder: verdict
-            .holder
-            .as_ref()
-            .map(|(service, holder)| lagging_holder(state, permissions, service, holder)),
+        holder: holder.map(|(service, holder)| lagging_holder(state, permissions, service, holder)),
         rollbacks,
         paused_volume: paused_volume
             .filter(|name| permissions.may(Verb::See, Kind::Service, name))
@@ -235,9 +233,8 @@ pub(super) fn add_volume_holders(
         for reported in &usage.holders {
             held_count += reported.held.len();
             if status.holders.len() >= VOLUME_HOLDERS_SHOWN_MAX || held_count > HELD_SHOWN_MAX {
-                status
-                    .blind_spots
-                    .push(format!("only {} holders are listed", status.holders.len()));
+                let listed = status.holders.len();
+                status.blind_spots.push(format!("only {listed} holders are listed"));
                 return;
             }
 

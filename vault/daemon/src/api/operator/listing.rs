@@ -36,6 +36,7 @@ impl Scan {
     }
 }
 
+/// Returns a page of secrets or configs: the entries of one folder, or those that match filters.
 pub(super) async fn list(
     daemon: &Daemon,
     class: Class,
@@ -126,9 +127,13 @@ impl Listing<'_> {
         let mut folders = Vec::new();
         for key in self.state.entries(self.permissions, self.class, folder, after, limit + 1) {
             let name = format!("{folder}{key}");
-            let object = self.state.of_class(self.class).by_name(&Folded::of(&name));
-            // A Consul key may have the name of a folder.
-            let object = object.filter(|_| !key.ends_with('/'));
+            // Do not look up a subfolder, because a Consul key may have the same name.
+            let object = if key.ends_with('/') {
+                None
+            } else {
+                self.state.of_class(self.class).by_name(&Folded::of(&name))
+            };
+
             let was_added = match object {
                 Some(object) => self.push(&mut page, &key, object).await?,
                 None => page.push_sized(&key, v1::Secret::default(), OBJECT_BYTES),

@@ -49,14 +49,9 @@ fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
     let consensus = reader.manager.consensus();
     let recent = consensus.view().state.index().saturating_sub(PAST_ENTRIES);
     let complete_after = recent.max(consensus.events().oldest());
-    let changes = ChangeTracker {
-        cursor: EventCursor::after(complete_after),
-        heartbeat: v1::MonitorHeartbeat {
-            has_majority: true,
-            complete_after,
-            ..Default::default()
-        },
-    };
+    let heartbeat =
+        v1::MonitorHeartbeat { has_majority: true, complete_after, ..Default::default() };
+    let changes = ChangeTracker { cursor: EventCursor::after(complete_after), heartbeat };
 
     // The first heartbeat is sent without a pause.
     let initial = (reader, changes, Duration::ZERO);

@@ -47,12 +47,8 @@ impl Policy for Daemon {
             convert::paginate(usize::MAX, remaining.map(|line| (line, line.clone())));
 
         let index = view.state.policy().index();
-        Ok(Response::new(v1::ExportPolicyResponse {
-            scope: to_strings(&scope),
-            lines,
-            next,
-            index,
-        }))
+        let scope = to_strings(&scope);
+        Ok(Response::new(v1::ExportPolicyResponse { scope, lines, next, index }))
     }
 
     async fn plan(&self, request: Request<v1::PlanPolicyRequest>) -> Reply<v1::PolicyPlan> {

@@ -87,11 +87,8 @@ impl Services for Daemon {
         let service =
             permissions.find_service(&view.state, &request.get_ref().reference).or_status()?;
         let details = Some(specs::details(&view.state, &permissions, service));
-        let index = view.state.index();
-        Ok(convert::response_for_service(
-            InspectServiceResponse { service: details, index },
-            service,
-        ))
+        let response = InspectServiceResponse { service: details, index: view.state.index() };
+        Ok(convert::response_for_service(response, service))
     }
 
     async fn tasks(&self, request: Request<ListTasksRequest>) -> Reply<ListTasksResponse> {
@@ -140,10 +137,8 @@ impl Services for Daemon {
             let state = &view.state;
             let service = permissions.find_service(state, &id).or_status()?;
             let tasks = task_messages(state, permissions, state.tasks().of_service(service.id));
-            Ok(ServiceAndTasks {
-                service: Some(specs::details(state, permissions, service)),
-                tasks,
-            })
+            let details = specs::details(state, permissions, service);
+            Ok(ServiceAndTasks { service: Some(details), tasks })
         });
         Ok(convert::response_for_service(changes, service))
     }

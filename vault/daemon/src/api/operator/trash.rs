@@ -12,6 +12,7 @@ use crate::api::Reply;
 use crate::api::convert::{self, request_context};
 use crate::node::Daemon;
 
+/// Returns a page of the deleted secrets that the caller may see and that match the filters.
 pub(super) async fn list(
     daemon: &Daemon,
     request: Request<v1::ListSecretsRequest>,

@@ -91,9 +91,8 @@ impl Certs for Daemon {
         // Only a single certificate with a record can be checked against the caller's names.
         let is_by_requester = !query.requester.is_empty();
         if is_by_requester || query.is_unlisted {
-            permissions
-                .require(&RequiredPermission::on_all(Verb::Write, Kind::Cert))
-                .or_status()?;
+            let required = RequiredPermission::on_all(Verb::Write, Kind::Cert);
+            permissions.require(&required).or_status()?;
         }
 
         if is_by_requester {
@@ -135,10 +134,8 @@ impl Certs for Daemon {
         }
 
         let shown = certs.iter().take(TASK_CERTS_MAX).map(|cert| task_cert(state, cert, now_secs));
-        Ok(Response::new(v1::TaskCertsResponse {
-            certs: shown.collect(),
-            omitted: saturate(omitted),
-        }))
+        let response = v1::TaskCertsResponse { certs: shown.collect(), omitted: saturate(omitted) };
+        Ok(Response::new(response))
     }
 }
 
@@ -267,6 +264,7 @@ fn matches_filter(filter: &str, value: &str) -> bool {
     filter.is_empty() || filter.eq_ignore_ascii_case(value)
 }
 
+/// Validates a signing request. If it lists no names, those in its CSR are used.
 fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
     if request.names.len() > NAMES_MAX {
         return Err(invalid(format!("a certificate may have at most {NAMES_MAX} names")));

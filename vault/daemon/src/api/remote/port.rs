@@ -203,6 +203,7 @@ impl Port {
     /// failure, the previous certificate stays in use.
     fn load_pair(&mut self, manager: Option<&Manager>, revision: u64) {
         let now_secs = clock::now().secs();
+        // Retry a failure at most once a second.
         let is_retry_due = self.pair_failed_secs.take_if(|secs| *secs != now_secs).is_some();
         if self.pair_revision == Some(revision) && !is_retry_due {
             return;

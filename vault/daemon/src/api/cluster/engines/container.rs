@@ -71,6 +71,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
     }
 }
 
+/// Converts a mount to SwarmKit's message, which has separate options for each type.
 fn mount(mount: &service::Mount) -> Mount {
     let mut message =
         Mount { target: mount.target.clone(), readonly: mount.is_read_only, ..Mount::default() };

@@ -121,6 +121,7 @@ impl NameResolver {
                 let mut removed = record.objects.into_iter();
                 let found =
                     removed.find(|object| object.id == reference || object.name == reference);
+                // Every manager has a record of the same removal, so skip repeats.
                 objects.extend(found.filter(|object| !objects.contains(object)));
             }
 

@@ -52,13 +52,14 @@ pub(super) struct Query {
 }
 
 impl Query {
+    /// Validates a request, resolves the names in its filters, and finds the logs to read.
     pub(super) async fn parse(
         request: v1::AuditQuery,
         nodes: AuditFetcher,
     ) -> Result<Self, Status> {
         for values in [&request.who, &request.objects, &request.calls, &request.logs] {
-            if values.len() > VALUES_MAX || values.iter().any(|value| value.len() > VALUE_BYTES_MAX)
-            {
+            let has_long_value = values.iter().any(|value| value.len() > VALUE_BYTES_MAX);
+            if values.len() > VALUES_MAX || has_long_value {
                 return Err(Status::invalid_argument(format!(
                     "a filter accepts at most {VALUES_MAX} values of up to {VALUE_BYTES_MAX} bytes each"
                 )));
@@ -294,6 +295,7 @@ fn parse_logs(requested: &[String]) -> Result<Vec<&'static str>, Status> {
     Ok(known_logs.filter(|log| requested.iter().any(|name| name == log)).collect())
 }
 
+/// Translates the names in a query's filters to the IDs and numbers that the logs store.
 async fn parse_filter(
     request: &v1::AuditQuery,
     nodes: &AuditFetcher,

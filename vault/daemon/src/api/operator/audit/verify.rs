@@ -161,6 +161,7 @@ async fn verify_one(
     let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
     let now = manager.now();
     for log in Log::ALL {
+        // Each expected state has its own report, which shows what has been lost since then.
         let mut problems = Vec::new();
         for ((chains, time), reports) in expected.iter().zip(&reports) {
             let report = log.select(reports);
