@@ -195,6 +195,7 @@ pub(super) fn restore(part: stored::AcmePart, acme: &mut Acme) -> Result<(), Cod
     Ok(())
 }
 
+/// Encodes an external key. Only a snapshot includes the nonces that were spent with it.
 fn encode_key(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
     let ExternalKey { id, spec, creator, uses, expiry_secs, origin, block } = key;
     stored::AcmeKey {

@@ -35,9 +35,20 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
     parts.map(|part| stored::ExposurePart { part: Some(part) })
 }
 
+/// Returns the parts that record who had access to what. `snapshot_parts` adds the other fields.
 fn history_parts(exposure: &Exposure) -> impl Iterator<Item = Part> {
-    let Exposure { links, sightings, removed_nodes, join_tokens, gap, replaced_keys, .. } =
-        exposure;
+    // Name every field, so that a new one cannot be left out of snapshots by mistake.
+    let Exposure {
+        links,
+        sightings,
+        removed_nodes,
+        join_tokens,
+        gap,
+        replaced_keys,
+        cases: _,
+        last_case: _,
+        frozen: _,
+    } = exposure;
 
     // An open link is not in any team's ledger yet.
     let open =
@@ -213,6 +224,7 @@ pub(super) fn decode_fingerprints(
     Ok(chunks.iter().map(|chunk| Fingerprint(u64::from_be_bytes(*chunk))))
 }
 
+/// Encodes a link and the spans of time in which it existed. `team` is empty for an open link.
 fn encode_link(team: &str, (from, target): &Link, spans: &[Span]) -> stored::Link {
     let (target, detail) = match target {
         Target::Gift(holder, gift) => {
@@ -423,6 +435,7 @@ fn encode_item(item: &Item) -> stored::CaseItem {
 }
 
 fn decode_item(item: stored::CaseItem) -> Result<Item, CodecError> {
+    // A mention is stored as its kind and its name, separated by a space.
     let mentions = decode_all(item.mentions, |mention| {
         let (kind, name) = required("mention", mention.split_once(' '))?;
         Ok((required("kind", Kind::parse(kind).ok())?, name.to_owned()))

@@ -157,12 +157,9 @@ pub(super) fn encode_node(node: &Node) -> stored::Node {
         certificate: node.certificate.clone(),
         certificate_expiry_secs: node.certificate_expiry_secs,
         level: encode_level(node.level),
-        token: node.token.map_or_else(String::new, |token| token.to_string()),
+        token: node.token.map_or_default(|token| token.to_string()),
         machine: encode_machine(&node.machine),
-        engine: node
-            .engine
-            .as_ref()
-            .map(|engine| stored::Engine { request: engine.request.clone() }),
+        engine: node.engine.clone().map(|Engine { request }| stored::Engine { request }),
         trust: root::encode_trust(node.trust),
         confirmed: node.confirmed.as_ref().map(encode_confirmed),
     }

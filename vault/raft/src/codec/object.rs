@@ -148,14 +148,12 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<Record, CodecError> {
 /// Builds the first record of a snapshot of `state`.
 pub(crate) fn snapshot_start_record(state: &State) -> stored::SnapshotStart {
     let pending_actions = state.pending_actions();
-    let time = state.time_history();
+    let TimeHistory { era, is_ahead, hold, .. } = *state.time_history();
     stored::SnapshotStart {
         clock: state.clock().nanos(),
-        era: time.era,
-        is_ahead: time.is_ahead,
-        hold: time
-            .hold
-            .map(|hold| stored::Hold { since: hold.since.nanos(), left_ns: hold.left_ns }),
+        era,
+        is_ahead,
+        hold: hold.map(|Hold { since, left_ns }| stored::Hold { since: since.nanos(), left_ns }),
         index: state.index(),
         epoch: state.epoch().0,
         catalog_index: state.catalog_index(),
@@ -267,20 +265,19 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
     Ok(())
 }
 
+/// Restores the clock, the key epochs and the pending actions from a snapshot's first record.
 fn restore_start(
     start: &stored::SnapshotStart,
     state: &mut StateBuilder,
 ) -> Result<(), CodecError> {
     let clock = Timestamp::from_nanos(start.clock);
     state.clock(start.index, clock, Epoch(start.epoch));
-    *state.time_history() = TimeHistory {
-        era: start.era,
-        is_ahead: start.is_ahead,
-        hold: start
-            .hold
-            .map(|hold| Hold { since: Timestamp::from_nanos(hold.since), left_ns: hold.left_ns }),
-        gaps: Vec::new(),
-    };
+
+    // The gaps follow as records of their own.
+    let stored::SnapshotStart { era, is_ahead, hold, .. } = *start;
+    let hold =
+        hold.map(|hold| Hold { since: Timestamp::from_nanos(hold.since), left_ns: hold.left_ns });
+    *state.time_history() = TimeHistory { era, is_ahead, hold, gaps: Vec::new() };
 
     state.epochs(Epoch(start.requested_epoch), Epoch(start.oldest_epoch));
     state.catalog_index(start.catalog_index);
@@ -357,6 +354,7 @@ pub(super) fn decode_unlock_key(
     Ok(VersionedUnlockKey { version: key.version, key: decode_sealed(key.key)? })
 }
 
+/// Encodes a secret or a config, with all its versions.
 pub(super) fn encode_versioned(class: Class, object: &Secret) -> stored::Secret {
     let versions = object.versions.iter().map(|version| stored::Version {
         number: version.number,
@@ -390,6 +388,7 @@ pub(super) fn encode_versioned(class: Class, object: &Secret) -> stored::Secret 
     }
 }
 
+/// Decodes a secret or a config, and checks that its current version is accounted for.
 pub(super) fn decode_versioned(value: stored::Secret) -> Result<Secret, CodecError> {
     let versions = value.versions.into_iter().map(|version| {
         Ok(Version {

@@ -18,7 +18,8 @@ use super::command::decode_all;
 use super::common::{decode_sealed, encode_sealed, parse_all, parse_optional};
 use super::{CodecError, access, required};
 
-/// Encodes an action. Times and log indexes are stored as 0, because applying the action sets them.
+/// Encodes an action. The time of a revocation and the log index of a key are stored as 0, because
+/// applying the action sets them.
 pub(super) fn encode_action(action: &CertAction) -> stored::CertAction {
     let action = match action {
         CertAction::Record(record, shared) => Stored::Record(stored::NewCert {
@@ -26,11 +27,9 @@ pub(super) fn encode_action(action: &CertAction) -> stored::CertAction {
             key: shared.as_ref().map(|(shared, key)| encode_key(shared.key, key, 0)),
             leaf: shared.as_ref().map_or_else(String::new, |(shared, _)| shared.leaf.clone()),
         }),
-        CertAction::Revoke(serial, reason) => Stored::Revoke(encode_revocation(Revocation {
-            serial: *serial,
-            at_secs: 0,
-            reason: *reason,
-        })),
+        &CertAction::Revoke(serial, reason) => {
+            Stored::Revoke(encode_revocation(Revocation { serial, at_secs: 0, reason }))
+        }
         CertAction::Release(serials, reason) => Stored::Release(stored::ReleaseCerts {
             serials: serials.iter().copied().map(encode_serial).collect(),
             reason: reason.map(|reason| reason.as_str().to_owned()),
