@@ -38,7 +38,7 @@ use super::deadline::{CONSENSUS_TIMEOUT, call_deadline};
 use super::digests::Digests;
 use super::events::Events;
 use super::followers::Followers;
-use super::housekeeping::{Housekeeping, run_housekeeping};
+use super::housekeeping::{SnapshotSchedule, run_housekeeping};
 use super::leader_changes::LeaderChanges;
 use super::leadership::{self, step_down_on_disk_hang, watch_leadership};
 use super::machine::{Machine, SnapshotContext, View};
@@ -46,7 +46,6 @@ use super::members::{self, MemberChange, MemberChangeError, RaftStatus};
 use super::network::{Envelope, ForwardError, LastEventTime, Network, Peers, RpcHandler};
 use super::reads::{Freshness, ReadBatcher, ReadTarget};
 use super::start::{LogKeys, OpenedLog, StartError, open_log};
-use super::store::LogStore;
 use super::types::{Member, Proposal, Types};
 
 /// The delay before repeating a snapshot request that Raft may have dropped.
@@ -75,14 +74,6 @@ pub struct ConsensusOptions {
     pub disk_timeouts: DiskTimeouts,
     /// Called once if a write or flush times out.
     pub on_disk_timeout: Box<dyn FnOnce(&'static str, Duration) + Send>,
-}
-
-impl ConsensusOptions {
-    /// Returns the identity that this manager presents to its peers.
-    fn envelope(&self) -> Envelope {
-        let Self { cluster, raft_id, recovery_epoch, .. } = *self;
-        Envelope { cluster, recovery_epoch, raft_id }
-    }
 }
 
 /// An error from proposing a command or reading the state.
@@ -139,29 +130,45 @@ pub struct Consensus {
     reads: ReadBatcher,
     stamps: Arc<Stamps>,
     digests: Digests,
-    leads: watch::Receiver<bool>,
+    is_leader: watch::Receiver<bool>,
     /// The time at which this manager became the leader.
     leader_since: LastEventTime,
     views: watch::Receiver<View>,
     events: Events,
     torn: Option<TornTail>,
     disk: DiskWatch,
-    log: LogKeys,
-    store: LogStore,
+    log_keys: LogKeys,
+}
+
+/// Starts Raft, and waits until its metrics show the stored membership.
+async fn start_raft(peers: &Peers, machine: Machine) -> Result<Raft<Types, Machine>, StartError> {
+    let Envelope { cluster, raft_id, .. } = peers.envelope;
+    let mut config = config(&cluster, peers.election_timeout).map_err(StartError::Raft)?;
+    // A manager whose log conflicts with the cluster's must never lead it.
+    config.enable_elect = peers.conflict.index().is_none();
+
+    let network = Network(peers.clone());
+    let raft = Raft::new(raft_id, Arc::new(config), network, peers.log.clone(), machine);
+    let raft = raft.await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+    let ready = members::wait_for_membership_metrics(&raft).await;
+    ready.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+    Ok(raft)
 }
 
 impl Consensus {
     /// Opens the log and snapshots, and starts Raft.
     pub async fn start(options: ConsensusOptions) -> Result<Self, StartError> {
-        let envelope = options.envelope();
+        let ConsensusOptions { cluster, raft_id, recovery_epoch, election_timeout, .. } = options;
         let mut pulses = options.audit.pulses();
+
+        // Load the snapshot first, because the log is read from where the snapshot ends.
         let machine = Machine::restore(SnapshotContext {
             folder: Arc::clone(&options.snapshot_folder),
             keys: Arc::clone(&options.keys),
             audit: options.audit.clone(),
-            cluster: options.cluster,
+            cluster,
         })?;
-
+        // Raft takes ownership of the machine, so keep these handles to it.
         let views = machine.views();
         let events = machine.events();
         let stamps = Arc::clone(&machine.stamps);
@@ -182,68 +189,45 @@ impl Consensus {
             log.set_vote_if_missing(applied);
         }
 
+        // Watch the writers of the audit logs and of the Raft log for a disk that hangs.
         pulses.push(("log", log.pulse()));
         let disk = DiskWatch::start(pulses, options.disk_timeouts, options.on_disk_timeout);
         let disk = disk.map_err(StartError::Watch)?;
 
-        let election_timeout = options.election_timeout;
-        let mut config = config(&options.cluster, election_timeout).map_err(StartError::Raft)?;
-        // A manager whose log conflicts with the cluster's must never lead it.
-        config.enable_elect = conflict.index().is_none();
-        let config = Arc::new(config);
-
-        let leader_changes = LeaderChanges::new(Arc::clone(&options.dialer), log.vote());
         let peers = Peers {
             election_timeout,
-            leader_changes: leader_changes.clone(),
-            envelope,
+            leader_changes: LeaderChanges::new(Arc::clone(&options.dialer), log.vote()),
+            envelope: Envelope { cluster, recovery_epoch, raft_id },
             dialer: options.dialer,
-            keys: Arc::clone(&options.keys),
-            conflict: Arc::clone(&conflict),
+            keys: options.keys,
+            conflict,
             followers: Followers::default(),
             views: views.clone(),
-            log: log.clone(),
+            log,
         };
-
-        let raft = Raft::new(options.raft_id, config, Network(peers.clone()), log.clone(), machine);
-        let raft = raft.await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-        let ready = members::wait_for_membership_metrics(&raft).await;
-        ready.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        let raft = start_raft(&peers, machine).await?;
         members::publish_peers(&raft, Arc::clone(&peers.dialer), Arc::clone(&stamps));
 
-        let housekeeping = Housekeeping {
-            raft: raft.clone(),
-            log: log.clone(),
-            segment_bytes,
-            unapplied,
-            peers: peers.clone(),
-            views: views.clone(),
-        };
-        tokio::spawn(run_housekeeping(housekeeping));
+        let schedule = SnapshotSchedule::new(segment_bytes, unapplied);
+        tokio::spawn(run_housekeeping(raft.clone(), peers.clone(), schedule));
         // Loading the snapshot and the log causes a brief peak in memory use.
         coffer_memory::sys::release_free_memory();
 
+        // Start the tasks that serve proposals and reads, and those that follow the leadership.
         let batcher = ProposalBatcher::start(raft.clone());
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
             batcher: batcher.clone(),
-            envelope,
             snapshots: options.snapshot_folder,
-            keys: options.keys,
             stamps: Arc::clone(&stamps),
-            views: views.clone(),
             leader_contact: LastEventTime::new(),
             copy_progress: LastEventTime::new(),
-            dialer: Arc::clone(&peers.dialer),
-            log: log.clone(),
-            conflict,
-            leader_changes: leader_changes.clone(),
+            peers: peers.clone(),
         };
-
         let reads = ReadBatcher::start(raft.clone(), peers.clone());
         tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.clone()));
         let leader_since = LastEventTime::new();
-        let is_leader = watch_leadership(&raft, leader_since.clone(), leader_changes);
+        let is_leader = watch_leadership(&raft, leader_since.clone(), peers.leader_changes.clone());
 
         Ok(Self {
             raft,
@@ -253,14 +237,13 @@ impl Consensus {
             reads,
             stamps,
             digests,
-            leads: is_leader,
+            is_leader,
             leader_since,
             views,
             events,
             torn,
             disk,
-            log: log_keys,
-            store: log,
+            log_keys,
         })
     }
 
@@ -566,7 +549,7 @@ impl Consensus {
             raft_status.leader = None;
         }
 
-        if *self.leads.borrow() {
+        if *self.is_leader.borrow() {
             self.add_follower_progress(&mut raft_status);
         }
         raft_status
@@ -595,7 +578,7 @@ impl Consensus {
 
     /// Returns a receiver that tracks whether this manager is the leader.
     pub fn watch_is_leader(&self) -> watch::Receiver<bool> {
-        self.leads.clone()
+        self.is_leader.clone()
     }
 
     /// Changes the membership, provided that it is still the one at `index`.
@@ -715,12 +698,12 @@ impl Consensus {
 
     /// Returns the handle that switches the log to the newest disk key.
     pub fn log_renewal(&self) -> &KeySwitchHandle {
-        &self.log.renewal
+        &self.log_keys.renewal
     }
 
     /// Returns the oldest disk key generation that the log still uses.
     pub fn oldest_disk_key(&self) -> Option<usize> {
-        self.log.reader.oldest_generation()
+        self.log_keys.reader.oldest_generation()
     }
 
     /// Stops Raft. Acknowledged changes are preserved.
@@ -728,6 +711,6 @@ impl Consensus {
         if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(error = %error, "raft did not shut down cleanly");
         }
-        self.store.write_committed().await;
+        self.peers.log.write_committed().await;
     }
 }

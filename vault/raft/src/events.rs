@@ -129,6 +129,7 @@ impl Events {
             return Err(EventsGone { evicted_index: ring.evicted_index });
         }
 
+        // One log index can have many events. The cursor counts those delivered from the next one.
         let position_after = |index| ring.events.partition_point(|event| event.index <= index);
         let start =
             position_after(cursor.index).saturating_add(cursor.delivered).min(ring.events.len());

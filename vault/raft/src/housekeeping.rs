@@ -10,10 +10,9 @@ use coffer_os::simulation;
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
-use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::machine::{Machine, SnapshotFile, View, read_view};
+use super::machine::{Machine, SnapshotFile, read_view};
 use super::members;
 use super::network::Peers;
 use super::store::LogStore;
@@ -39,15 +38,40 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum time between two checks of a snapshot that a follower rejected.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The inputs of the housekeeping task.
-pub(super) struct Housekeeping {
-    pub raft: Raft<Types, Machine>,
-    pub log: LogStore,
-    pub segment_bytes: u64,
-    /// The size in bytes of the entries that followed the newest snapshot at startup.
-    pub unapplied: u64,
-    pub views: watch::Receiver<View>,
-    pub peers: Peers,
+/// Decides from the growth of the log when a snapshot is due.
+pub(super) struct SnapshotSchedule {
+    segment_bytes: u64,
+    /// How many bytes had been appended to the log when the last snapshot was triggered.
+    bytes_at_snapshot: u64,
+    /// Whether the log had too many segments at the last check.
+    is_long: bool,
+    is_due: bool,
+}
+
+impl SnapshotSchedule {
+    /// `unapplied_bytes` is the size of the entries that followed the newest snapshot at startup.
+    pub(super) fn new(segment_bytes: u64, unapplied_bytes: u64) -> Self {
+        let is_due = unapplied_bytes > SNAPSHOT_EVERY_BYTES;
+        Self { segment_bytes, bytes_at_snapshot: 0, is_long: false, is_due }
+    }
+
+    /// Takes note of the current sizes of the log and the state.
+    fn observe(&mut self, appended_bytes: u64, state_bytes: u64, segments: u64) {
+        let interval_bytes = snapshot_interval_bytes(state_bytes);
+        let since_snapshot = appended_bytes.saturating_sub(self.bytes_at_snapshot);
+        self.is_due |= since_snapshot > interval_bytes;
+
+        // A larger state has a longer interval, which fills more segments.
+        let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / self.segment_bytes;
+        let was_long = self.is_long;
+        self.is_long = segments > SEGMENTS_MAX.saturating_add(extra_segments);
+
+        // Take a snapshot when the log first has too many segments, so that it can be purged. Take
+        // another after each further `SEGMENTS_MAX` segments of data, because writers can refill
+        // the log between two checks.
+        let is_refilled = since_snapshot > self.segment_bytes.saturating_mul(SEGMENTS_MAX);
+        self.is_due |= self.is_long && (!was_long || is_refilled);
+    }
 }
 
 /// Returns the snapshot interval, in log bytes, for a state of this size.
@@ -79,56 +103,43 @@ fn exit_if_failed(fatal: &Fatal<Types>) {
 }
 
 /// Triggers snapshots and purges until Raft stops.
-pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
-    let Housekeeping { raft, log, segment_bytes, unapplied, views, peers } = housekeeping;
+pub(super) async fn run_housekeeping(
+    raft: Raft<Types, Machine>,
+    peers: Peers,
+    mut schedule: SnapshotSchedule,
+) {
+    let log = &peers.log;
     let mut next_verification = Instant::now();
+    let mut requested_purge = 0;
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-    let mut bytes_at_snapshot = 0;
-    let mut was_long = false;
-    let mut requested_purge = 0;
-    // The log may already have been long when this process started.
-    let mut is_due = unapplied > SNAPSHOT_EVERY_BYTES;
 
     loop {
         ticks.tick().await;
         log.write_committed().await;
 
-        let appended = log.appended_bytes();
-        let interval_bytes = snapshot_interval_bytes(views.borrow().state.memory_bytes());
-        // A larger state has a longer interval, which fills more segments.
-        let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / segment_bytes;
-        let segments = saturate::<u64>(log.segments());
-        let is_long = segments > SEGMENTS_MAX.saturating_add(extra_segments);
-
-        let since_snapshot = appended.saturating_sub(bytes_at_snapshot);
-        is_due |= since_snapshot > interval_bytes;
-        // Take a snapshot when the log first has too many segments, so that it can be purged. Take
-        // another after each further `SEGMENTS_MAX` segments of data, because writers can refill
-        // the log between two checks.
-        let is_refilled = since_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX);
-        is_due |= is_long && (!was_long || is_refilled);
-        was_long = is_long;
+        let appended_bytes = log.appended_bytes();
+        let state_bytes = peers.views.borrow().state.memory_bytes();
+        schedule.observe(appended_bytes, state_bytes, saturate(log.segments()));
+        peers.followers.observe(&members::raft_status(&raft));
 
         // A follower may have rejected the snapshot because the local copy is damaged.
-        peers.followers.observe(&members::raft_status(&raft));
         if Instant::now() >= next_verification
             && let Some((snapshot, reason)) = peers.followers.take_rejection()
         {
-            is_due |= is_damaged(snapshot, &reason, &peers).await;
+            schedule.is_due |= is_damaged(snapshot, &reason, &peers).await;
             next_verification = Instant::now() + VERIFY_INTERVAL;
         }
 
-        if is_due {
+        if schedule.is_due {
             if let Err(fatal) = raft.trigger().snapshot().await {
                 return exit_if_failed(&fatal);
             }
-            bytes_at_snapshot = appended;
-            is_due = false;
+            schedule.bytes_at_snapshot = appended_bytes;
+            schedule.is_due = false;
         }
 
-        if let Err(fatal) = purge_log(&raft, &log, is_long, &mut requested_purge).await {
+        if let Err(fatal) = purge_log(&raft, log, schedule.is_long, &mut requested_purge).await {
             return exit_if_failed(&fatal);
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use coffer_audit::{Audit, RemovedObject};
+use coffer_audit::{Audit, Record as AuditRecord, RemovedObject};
 use coffer_core::audit::ClusterAction;
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::id::{ClusterId, ObjectId};
@@ -238,11 +238,11 @@ impl Machine {
 #[derive(Default)]
 pub(super) struct ApplyEffects {
     events: Vec<Event>,
-    audited: Vec<coffer_audit::Record>,
+    audited: Vec<AuditRecord>,
 }
 
 impl ApplyEffects {
-    pub(super) fn into_audit_records(self) -> Vec<coffer_audit::Record> {
+    pub(super) fn into_audit_records(self) -> Vec<AuditRecord> {
         self.audited
     }
 }
@@ -340,29 +340,70 @@ impl View {
         command: Command,
         effects: &mut ApplyEffects,
     ) -> Outcome {
-        let timestamp = command.at;
-        let request = command.request;
-        let actor = command.actor.clone();
         let is_purge = command.action.purges_deleted();
+        let draft = AuditDraft::new(&self.state, &command);
+        let mut applied = self.state.apply(index, command);
+        if let Some(record) = draft.finish(index, &self.state, &mut applied) {
+            effects.audited.push(record);
+        }
 
-        // The command is consumed when it is applied, so collect what the audit record needs first.
-        let touched = audited_objects(&self.state, &command);
-        let mut versions = command.action.versions();
-        let activates = matches!(
-            command.action,
-            Action::Secret(SecretAction::Activate(..) | SecretAction::Rollback(..))
-        );
+        // Watchers were told when the secrets were removed, and the names may be in use again by
+        // the time that they are purged.
+        if !is_purge {
+            effects.events.extend(applied.events);
+        }
+        applied.outcome
+    }
+
+    pub(crate) fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+    }
+}
+
+/// The parts of an audit record that must be collected before its command is applied.
+struct AuditDraft {
+    at: Timestamp,
+    request: Option<[u8; 16]>,
+    actor: Option<Actor>,
+    touched: Vec<ObjectId>,
+    /// The versions that the command names, unless it activates others instead.
+    versions: Vec<u32>,
+    activates: bool,
+    canary_author: Option<String>,
+    issued_before: u64,
+}
+
+impl AuditDraft {
+    fn new(state: &State, command: &Command) -> Self {
+        let touched = audited_objects(state, command);
         // Ending a canary has no caller, so the record counts toward the audit quota of the user
         // who started the canary.
         let canary_author = match touched.first() {
-            Some(id) if actor.is_none() => self.state.canary_author(*id).map(ToString::to_string),
+            Some(id) if command.actor.is_none() => state.canary_author(*id),
             _ => None,
         };
 
-        let issued_before = self.state.issued().count();
-        let Applied { outcome, events, mut attribution, audit_kind } =
-            self.state.apply(index, command);
-        let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
+        Self {
+            at: command.at,
+            request: command.request.map(|id| id.0),
+            actor: command.actor.clone(),
+            touched,
+            versions: command.action.versions(),
+            activates: matches!(
+                command.action,
+                Action::Secret(SecretAction::Activate(..) | SecretAction::Rollback(..))
+            ),
+            canary_author: canary_author.map(ToString::to_string),
+            issued_before: state.issued().count(),
+        }
+    }
+
+    /// Completes the record from the state after the command, taking the attribution out of
+    /// `applied`. Returns `None` if the command is not audited.
+    fn finish(self, index: u64, state: &State, applied: &mut Applied) -> Option<AuditRecord> {
+        let Self { at, request, actor, touched, mut versions, .. } = self;
+        let Applied { outcome, events, attribution, audit_kind } = applied;
+        let issued: Vec<_> = state.issued().since(self.issued_before).cloned().collect();
         let is_refused = matches!(outcome, Outcome::Refused(_));
 
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
@@ -370,49 +411,43 @@ impl View {
         if let Some(change) = canary {
             let attribution = attribution.get_or_insert_default();
             attribution.detail = format!("canary {}", change.new);
-            if let Some(author) = canary_author {
+            if let Some(author) = self.canary_author {
                 attribution.identity = author;
             }
         }
 
-        // Also audit certificates issued without a client call, and the end of a canary.
-        if actor.is_some() || attribution.is_some() || !issued.is_empty() {
-            let mut actor = actor.unwrap_or(Actor::CLUSTER);
-            if actor.call == Actor::CLUSTER.call {
-                let kind = match audit_kind {
-                    _ if is_refused => ClusterAction::Other,
-                    Some(kind) => kind,
-                    None if canary.is_some() => ClusterAction::Canary,
-                    None if !issued.is_empty() => ClusterAction::CertificateIssued,
-                    None => ClusterAction::Other,
-                };
-                actor.call = kind.number();
-            }
-            if activates && !is_refused {
-                versions = touched.iter().map(|id| activated_version(&self.state, *id)).collect();
-            }
-
-            effects.audited.push(coffer_audit::Record {
-                index,
-                request: request.map(|id| id.0),
-                outcome: Audit::code_of(&outcome),
-                touched,
-                versions,
-                issued,
-                removed: events.iter().filter_map(RemovedObject::of).collect(),
-                ..coffer_audit::Record::new(timestamp, actor, attribution)
-            });
+        // The cluster's own commands are audited only if they have an attribution, as the end of a
+        // canary does, or if they issue certificates.
+        if actor.is_none() && attribution.is_none() && issued.is_empty() {
+            return None;
         }
 
-        // Watchers were notified of the removal earlier, and the names may be in use again.
-        if !is_purge {
-            effects.events.extend(events);
+        // Without a call to name the record after, name it after what happened.
+        let mut actor = actor.unwrap_or(Actor::CLUSTER);
+        if actor.call == Actor::CLUSTER.call {
+            let kind = match *audit_kind {
+                _ if is_refused => ClusterAction::Other,
+                Some(kind) => kind,
+                None if canary.is_some() => ClusterAction::Canary,
+                None if !issued.is_empty() => ClusterAction::CertificateIssued,
+                None => ClusterAction::Other,
+            };
+            actor.call = kind.number();
         }
-        outcome
-    }
+        if self.activates && !is_refused {
+            versions = touched.iter().map(|id| activated_version(state, *id)).collect();
+        }
 
-    pub(crate) fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+        Some(AuditRecord {
+            index,
+            request,
+            outcome: Audit::code_of(outcome),
+            touched,
+            versions,
+            issued,
+            removed: events.iter().filter_map(RemovedObject::of).collect(),
+            ..AuditRecord::new(at, actor, attribution.take())
+        })
     }
 }
 
@@ -470,6 +505,7 @@ impl RaftStateMachine<Types> for Machine {
                 if proposal.0.action.compares_states());
             let outcome = self.apply_any(entry, &mut effects).await?;
             if compares_states {
+                // Every manager digests its state at this same index, so they can be compared.
                 self.digests.request_digest(self.published.borrow().clone());
             }
             if let Some(responder) = responder {
@@ -520,6 +556,7 @@ impl RaftStateMachine<Types> for Machine {
         let stored = SnapshotFile::stored(&self.context.folder, name);
         *self.newest.lock() = Some((meta.clone(), stored));
 
+        // The events before the snapshot are unknown here, so the event ring starts over.
         let index = view.state.index();
         let timestamp = view.state.clock();
         view.report_time(&self.stamps);

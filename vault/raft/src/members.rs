@@ -258,6 +258,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
     let old_voters = membership.get_joint_config().first().cloned().unwrap_or_default();
     let new_voters = membership.get_joint_config().last().cloned().unwrap_or_default();
     let heartbeats = metrics.heartbeat.clone().unwrap_or_default();
+    let last_ack = |id: &u64| heartbeats.get(id).copied().flatten();
     let matched = metrics.replication.clone().unwrap_or_default();
 
     let members = membership.nodes().map(|(id, member)| MemberStatus {
@@ -270,11 +271,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         is_gaining_vote: voters.contains(id) && !old_voters.contains(id),
         matched: matched.get(id).copied().flatten().map(|id| id.index()),
         stuck_millis: None,
-        silent_millis: heartbeats
-            .get(id)
-            .copied()
-            .flatten()
-            .map(|acked_at| saturate::<u64>(acked_at.elapsed().as_millis())),
+        silent_millis: last_ack(id).map(|at| saturate::<u64>(at.elapsed().as_millis())),
     });
 
     RaftStatus {
@@ -284,6 +281,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         last_index: metrics.last_log_index.unwrap_or(0),
         applied_index: metrics.last_applied.map_or(0, |id| id.index()),
         snapshot_index: metrics.snapshot.map_or(0, |id| id.index()),
+        // A sole voter is its own majority, however long ago Raft last recorded that.
         millis_since_quorum: metrics.last_quorum_acked.map(|acked_at| {
             let millis = saturate::<u64>(acked_at.elapsed().as_millis());
             if is_only_voter(raft, &metrics.membership_config) { 0 } else { millis }

@@ -108,6 +108,7 @@ impl LogStore {
             cache.vote = None;
         }
 
+        // These entries are already on disk. Real appends are numbered from 1.
         for (position, bytes) in recovered.entries {
             let entry = decode_entry(position, &bytes)?;
             cache.push(CachedEntry { entry, bytes: bytes.len(), append: 0 });
@@ -212,9 +213,8 @@ impl LogStore {
 
         // Append the cached entries only if the read is unlimited and the disk read was complete.
         // Otherwise, the caller requests the rest later.
-        if bytes_max == usize::MAX
-            && saturate::<u64>(entries.len()) == from_disk.end - from_disk.start
-        {
+        let is_complete = saturate::<u64>(entries.len()) == from_disk.end - from_disk.start;
+        if bytes_max == usize::MAX && is_complete {
             entries.extend(cached);
         }
         Ok(entries)

@@ -295,6 +295,7 @@ impl RaftNetworkV2<Types> for Peer {
 
             let mut client = peer.client(Lane::Log)?;
             let peers = peer.peers.clone();
+            // A message carries the keys only if the keyring has changed since the previous one.
             let mut last_ring = Weak::new();
             let mut last_sent = None;
             let messages = input.map(move |request| {

@@ -18,27 +18,23 @@ use coffer_os::{entropy, simulation};
 use coffer_proto::v1;
 use coffer_proto::v1::raft_server::Raft as RaftCalls;
 use coffer_storage::dir::Dir;
-use coffer_storage::keys::Keys;
-use coffer_tls::Dialer;
 use coffer_tls::peer::ProvenIdentity;
 use futures_util::{Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Raft, ReadPolicy};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::envelope::Envelope;
+use super::client::Peers;
 use super::last_event::LastEventTime;
 use super::wire;
 use crate::batcher::{ProposalBatcher, RaftStopped};
 use crate::codec::{self, CodecError};
-use crate::conflict::{self, Conflict, LeaderLog};
-use crate::leader_changes::LeaderChanges;
+use crate::conflict::{self, LeaderLog};
 use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
-use crate::store::LogStore;
 use crate::types::{Proposal, StampedId, Types};
 
 /// The number of appends per stream that can be queued for Raft before the sender has to wait.
@@ -49,22 +45,16 @@ const APPENDS_WAITING: usize = 16;
 pub struct RpcHandler {
     pub(crate) raft: Raft<Types, Machine>,
     pub(crate) batcher: ProposalBatcher,
-    pub(crate) envelope: Envelope,
     /// The directory that incoming snapshots are written to.
     pub(crate) snapshots: Arc<dyn Dir>,
-    pub(crate) keys: Arc<Keys>,
     /// The leader's timestamp source, for forwarded commands.
     pub(crate) stamps: Arc<Stamps>,
-    pub(crate) views: watch::Receiver<View>,
     /// The time of the last contact with a leader.
     pub(crate) leader_contact: LastEventTime,
     /// When this manager last received part of a snapshot, or log entries from before it joined.
     pub(crate) copy_progress: LastEventTime,
-    /// Tracks the peers whose calls are accepted.
-    pub(crate) dialer: Arc<Dialer>,
-    pub(crate) log: LogStore,
-    pub(crate) conflict: Arc<Conflict>,
-    pub(crate) leader_changes: LeaderChanges,
+    /// The state that is shared with outgoing calls, such as the log, the keys and the known peers.
+    pub(crate) peers: Peers,
 }
 
 /// The manager that made a call.
@@ -86,10 +76,10 @@ fn raft_stopped(error: impl std::fmt::Display) -> Status {
 impl RpcHandler {
     /// Returns the caller, provided that it is the member that it claims to be.
     fn authenticate<T>(&self, request: &Request<T>) -> Result<Sender, Status> {
-        let raft_id = self.envelope.verify(request.metadata())?;
+        let raft_id = self.peers.envelope.verify(request.metadata())?;
         let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
-        if !self.dialer.is_raft_started() {
+        if !self.peers.dialer.is_raft_started() {
             return Err(Status::unavailable("this manager is starting"));
         }
         let sender = Sender { raft_id, key };
@@ -101,12 +91,13 @@ impl RpcHandler {
     /// leaves out. Streams repeat this check for each message, because a member may be removed or
     /// change its key while a stream is open.
     fn require_member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
-        self.conflict.require_none()?;
-        match self.dialer.peer_by_key(sender.key) {
+        self.peers.conflict.require_none()?;
+        match self.peers.dialer.peer_by_key(sender.key) {
             #[cfg(feature = "planted")]
             Some((id, _))
                 if planted::on(Bug::DemotedVoterRejected)
                     && self
+                        .peers
                         .views
                         .borrow()
                         .state
@@ -134,8 +125,8 @@ impl RpcHandler {
             return Ok(());
         }
         let received = wire::decode_data_keys(received)?;
-        let keys = Arc::clone(&self.keys);
-        let in_use = self.views.borrow().state.epoch();
+        let keys = Arc::clone(&self.peers.keys);
+        let in_use = self.peers.views.borrow().state.epoch();
         let result = simulation::blocking(move || keys.import(&received, in_use)).await;
         result.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
     }
@@ -160,9 +151,9 @@ impl RpcHandler {
             earlier_commands: earlier_command.as_slice(),
             entries: &append.entries,
         };
-        self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
+        self.peers.conflict.check(&self.raft, &self.peers.log, &self.peers.views, leader).await?;
 
-        self.leader_changes.record(append.vote, reason);
+        self.peers.leader_changes.record(append.vote, reason);
         Ok(append)
     }
 
@@ -177,8 +168,8 @@ impl RpcHandler {
         let keys = std::mem::take(&mut request.keys);
         let append = self.parse_append(request).await?;
         // A manager's Raft ID is the index of the log entry that admitted it.
-        if append.entries.first().is_some_and(|entry| entry.log_id.index() <= self.envelope.raft_id)
-        {
+        let admission_index = self.peers.envelope.raft_id;
+        if append.entries.first().is_some_and(|entry| entry.log_id.index() <= admission_index) {
             self.copy_progress.record();
         }
         self.store_keys(keys).await?;
@@ -239,8 +230,8 @@ impl RpcHandler {
     async fn read_whole(&self, name: &str) -> Result<View, Status> {
         let dir = Arc::clone(&self.snapshots);
         let name = name.to_owned();
-        let ring = self.keys.ring();
-        let cluster = self.envelope.cluster;
+        let ring = self.peers.keys.ring();
+        let cluster = self.peers.envelope.cluster;
         let read_snapshot = move || read_view(&name, dir.as_ref(), &ring, cluster);
         let result = simulation::blocking(read_snapshot).await;
         let result = result.map_err(|error| Status::internal(format!("snapshot: {error}")))?;
@@ -313,8 +304,9 @@ impl RaftCalls for RpcHandler {
         let (vote, meta) = wire::decode_meta(head).map_err(decode_error)?;
         let ids = &[meta.last_log_id, *meta.last_membership.log_id()];
         let leader = LeaderLog::from_ids(vote, ids);
-        self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
+        self.peers.conflict.check(&self.raft, &self.peers.log, &self.peers.views, leader).await?;
 
+        // The snapshot is encrypted, so it can only be read once its keys have been stored.
         self.store_keys(keys).await?;
         let name = format!("incoming-{:016x}{DRAFT_SUFFIX}", u64::from_le_bytes(entropy::random()));
         let draft = DraftFile::new(&self.snapshots, name.clone());
@@ -333,7 +325,7 @@ impl RaftCalls for RpcHandler {
             earlier_commands: &view.first_commands,
             ..LeaderLog::from_ids(vote, ids)
         };
-        self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
+        self.peers.conflict.check(&self.raft, &self.peers.log, &self.peers.views, leader).await?;
 
         let folder = Arc::clone(&self.snapshots);
         let file = SnapshotFile { folder, name, draft: Some(draft), view: Some(Box::new(view)) };
@@ -343,9 +335,8 @@ impl RaftCalls for RpcHandler {
         self.require_member(from)?;
         let response =
             self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
-        Ok(Response::new(v1::RaftSnapshotResponse {
-            vote: Some(wire::encode_vote(&response.vote)),
-        }))
+        let vote = Some(wire::encode_vote(&response.vote));
+        Ok(Response::new(v1::RaftSnapshotResponse { vote }))
     }
 
     async fn hand_over(
@@ -356,7 +347,7 @@ impl RaftCalls for RpcHandler {
         let reason = ElectionReason::from_label(&request.get_ref().reason);
         let transfer = wire::decode_hand_over(request.into_inner()).map_err(decode_error)?;
 
-        self.leader_changes.record_handover(transfer.from_leader().leader_id.term, reason);
+        self.peers.leader_changes.record_handover(transfer.from_leader().leader_id.term, reason);
         let response = self.raft.handle_transfer_leader(transfer).await.map_err(raft_stopped)?;
         Ok(Response::new(v1::RaftHandOverResponse { accepted: response.is_ok() }))
     }
@@ -384,7 +375,7 @@ impl RaftCalls for RpcHandler {
         let mut command =
             codec::command_from(command, Level::max_supported()).map_err(decode_error)?;
 
-        let is_member = |id| self.dialer.members().iter().any(|member| member.raft_id == id);
+        let is_member = |id| self.peers.dialer.members().iter().any(|member| member.raft_id == id);
         if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
             return Err(Status::permission_denied("this manager may not propose that change"));
         }

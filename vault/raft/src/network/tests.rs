@@ -67,7 +67,7 @@ impl Leader {
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
-        let envelope = Envelope { raft_id: LEADER.into(), ..self.follower.envelope };
+        let envelope = Envelope { raft_id: LEADER.into(), ..self.follower.peers.envelope };
         let mut request = envelope.request(FOLLOWER.into(), message);
         request.extensions_mut().insert(ProvenIdentity::Peer(member(LEADER).keys[0]));
         request
@@ -84,7 +84,7 @@ impl Leader {
         };
         v1::RaftAppendRequest {
             earlier_command: previous.and_then(StampedId::of).map(StampedId::encode),
-            ..wire::encode_append(&request, &self.follower.log, &self.follower.views)
+            ..wire::encode_append(&request, &self.follower.peers.log, &self.follower.peers.views)
         }
     }
 
@@ -123,8 +123,8 @@ impl Leader {
 async fn commit_entries(follower: &Consensus) -> Leader {
     let leader = Leader::new(follower, COMMITTED_TERMS);
     let members = MemberList { index: 0, members: vec![member(FOLLOWER), member(LEADER)] };
-    leader.follower.dialer.update(|peers| peers.set_joined(members));
-    leader.follower.dialer.start_raft();
+    leader.follower.peers.dialer.update(|peers| peers.set_joined(members));
+    leader.follower.peers.dialer.start_raft();
     let last = leader.log.last().map(|entry| entry.log_id);
     let committed = last.as_ref().map(crate::codec::encode_id);
     let message = v1::RaftAppendRequest { committed, ..leader.entries_from(0) };
