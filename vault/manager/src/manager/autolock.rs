@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
 use coffer_core::id::NodeId;
-use coffer_core::keys::seal::{Kind, OpenError, Plaintext, Sealed};
+use coffer_core::keys::seal::{Kind, OpenError, Plaintext, Sealed, seal};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{DISK_LOCK_TIMEOUT, LOCK_SILENCE_TIMEOUT};
 use coffer_core::state::State;
@@ -236,10 +236,14 @@ impl Manager {
         action: impl Fn(Sealed) -> Action,
     ) -> Result<(), CallError> {
         let seal_context = Cluster::seal_context(self.membership().cluster, kind);
-        for tries_left in (0..SEAL_ATTEMPTS).rev() {
-            let sealed = self.seal_value(&self.consensus.view().state, &seal_context, value);
+        for _ in 0..SEAL_ATTEMPTS {
+            // Take the keyring before the state. If a rotation comes in between, the value is at
+            // worst sealed under an old key, which the state machine refuses.
+            let ring = self.keys.ring();
+            let data_key = ring.sealing_key(self.consensus.with_state(State::key_in_use));
+            let sealed = seal(data_key, &seal_context, entropy::random(), value);
             match self.act_for(context.clone(), action(sealed)).await {
-                Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
+                Err(CallError::Refused(Refusal::OldKey)) => {}
                 other => return other.map(drop),
             }
         }
