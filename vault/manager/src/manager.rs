@@ -309,19 +309,22 @@ impl Manager {
     /// Starts a manager from files that have already been read.
     pub async fn start(files: Files, limits: Limits) -> Result<Self, ManagerError> {
         let Files { dir, disk_key, keyring, membership, credentials, peer } = files;
+
+        // Other managers know this one by its peer key, and all other nodes by its certificate.
         let tls = Arc::new(Tls::new(&credentials).map_err(ManagerError::Identity)?);
         tls.use_peer_key(peer.current.expose()).map_err(ManagerError::Identity)?;
         let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
         dialer.update(|peers| peers.set_joined(peer.joined));
 
-        let io_error = |file| move |source| ManagerError::Io { file, source };
-        let snapshot_dir = dir.subdir(SNAPSHOTS).map_err(io_error(SNAPSHOTS))?;
+        let subdir = |file| dir.subdir(file).map_err(|source| ManagerError::Io { file, source });
+        let snapshot_folder = subdir(SNAPSHOTS)?;
+        let mark = MarkFile { dir: Arc::clone(&dir), name: LOG_MARK.to_owned() };
+        let log_location = log::LogLocation { dir: subdir(LOG)?, mark };
+
+        // The disk key encrypts the Raft log, the audit log and the keyring.
         let disk_key = Arc::new(disk_key);
         let context = membership.context();
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
-        let mark = MarkFile { dir: Arc::clone(&dir), name: LOG_MARK.to_owned() };
-        let log_location = log::LogLocation { dir: dir.subdir(LOG).map_err(io_error(LOG))?, mark };
-
         let audit = audit::open(&dir, &log_key, limits.audit)?;
         let locking = DiskLock::new(&dir, &disk_key, limits.unlock_command);
         let keys = Arc::new(Keys::new(keyring, dir, disk_key, context));
@@ -336,7 +339,7 @@ impl Manager {
             log_key,
             log_location,
             log_options: limits.log,
-            snapshot_folder: snapshot_dir,
+            snapshot_folder,
             audit: audit.clone(),
             on_fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             // A leader whose disk hangs steps down, and a paused machine looks the same.

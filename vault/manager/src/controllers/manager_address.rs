@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::node::Machine;
+use coffer_core::node::Node;
 use coffer_core::state::command::{Action, ManagerDescription, NodeAction};
 use coffer_core::time::Timestamp;
 use coffer_os::address;
@@ -21,35 +21,24 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const PROBES: usize = 3;
 
 /// Updates this manager's node record after a restart if its address, version or hostname has
-/// changed. An empty address in `description` keeps the recorded one. Afterward, updates the record
+/// changed. An empty address in `configured` keeps the recorded one. Afterward, updates the record
 /// whenever the Docker Engine stops or starts responding.
 pub async fn announce(
     manager: Arc<Manager>,
-    mut description: ManagerDescription,
+    configured: ManagerDescription,
     mut silent_since: watch::Receiver<Option<Timestamp>>,
 ) {
     let mut has_warned = false;
-    let id = manager.node_id();
-    let advertised = description.addr.clone();
-    let machine = description.machine.take();
-
-    loop {
-        let record = match manager.read().await {
-            Ok(view) => view.state.node(id).cloned(),
-            Err(CallError::Propose(ProposeError::Stopped)) => return,
-            Err(_) => {
-                sleep(RETRY_DELAY).await;
-                continue;
-            }
-        };
-        // Without a record, this manager has been removed.
-        let Some(node) = record else { return };
+    while let Some(node) = read_own_record(&manager).await {
+        let mut description = configured.clone();
+        if description.addr.is_empty() {
+            description.addr.clone_from(&node.addr);
+        }
 
         // Record a new address only once a peer has reached this manager there.
-        let has_moved = !advertised.is_empty() && advertised != node.addr;
-        if has_moved && !is_reachable(&manager, &advertised).await {
+        if description.addr != node.addr && !is_reachable(&manager, &description.addr).await {
             if !has_warned {
-                warn_of_wrong_address(&manager, &advertised);
+                warn_of_wrong_address(&manager, &description.addr);
                 has_warned = true;
             }
             sleep(RETRY_DELAY).await;
@@ -57,12 +46,12 @@ pub async fn announce(
         }
 
         let engine_silent_since = *silent_since.borrow_and_update();
-        description.machine =
-            machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
-        description.addr.clone_from(if advertised.is_empty() { &node.addr } else { &advertised });
+        if let Some(machine) = &mut description.machine {
+            machine.engine_silent_since = engine_silent_since;
+        }
 
         if !description.is_recorded_in(&node) {
-            let action = Action::Node(NodeAction::DescribeManager(id, description.clone()));
+            let action = Action::Node(NodeAction::DescribeManager(node.id, description));
             if manager.act(action).await.is_err() {
                 sleep(RETRY_DELAY).await;
                 continue;
@@ -72,6 +61,19 @@ pub async fn announce(
         if !wait_for_engine_change(&manager, &mut silent_since).await {
             return;
         }
+    }
+}
+
+/// Reads this manager's current node record, and retries until that succeeds. Returns `None` if the
+/// manager has been removed or is stopping.
+async fn read_own_record(manager: &Manager) -> Option<Arc<Node>> {
+    loop {
+        match manager.read().await {
+            Ok(view) => return view.state.node(manager.node_id()).cloned(),
+            Err(CallError::Propose(ProposeError::Stopped)) => return None,
+            Err(_) => {}
+        }
+        sleep(RETRY_DELAY).await;
     }
 }
 

@@ -63,6 +63,7 @@ async fn probe_until_removed(manager: &Manager) {
             manager.probes().forget_old_disk();
         }
 
+        // A removed manager no longer hears from the leader, so it has to ask its peers.
         let is_being_demoted = demotion(manager) == Some(Demotion::Started);
         let is_probe_due = !has_leader && Instant::now() >= probe_at;
         if is_being_demoted || is_probe_due {

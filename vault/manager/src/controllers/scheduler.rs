@@ -45,7 +45,7 @@ impl Controller for Scheduler {
             return Ok(Next::Change);
         }
         let now = manager.now();
-        // The tasks' ages are misleading until the log contains a gap in the cluster's time.
+        // After a gap in the cluster's time, the tasks' ages are misleading until it is logged.
         if view.state.is_before_gap(now) {
             return Ok(Next::After(Self::RETRY));
         }

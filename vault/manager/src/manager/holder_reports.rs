@@ -141,8 +141,11 @@ impl Manager {
         due_at: Option<Instant>,
     ) -> Result<bool, CallError> {
         let queue = &self.holder_reports;
+        // Whoever stores the report sends on `stored`, or drops it after a failure.
         let (stored, mut outcome) = oneshot::channel();
         queue.push(QueuedReport { node, weight: report.weight(), report, stored });
+
+        // A report that is not due yet may still be picked up by another caller's batch.
         if let Some(due_at) = due_at
             && let Ok(outcome) = timeout_at(due_at, &mut outcome).await
         {
@@ -152,15 +155,18 @@ impl Manager {
         // Whichever caller holds the writer lock stores a batch for all. Repeat until this report
         // has been part of one.
         loop {
-            let mut refilled_at = tokio::select! {
+            let mut writer = tokio::select! {
+                // Check the outcome first, so that no batch is written for a stored report.
                 biased;
                 outcome = &mut outcome => return Ok(outcome.is_ok()),
                 writer = queue.writer.lock() => writer,
             };
 
+            // A full batch is stored at once. Any other is paced, so that more reports can join it.
             if !queue.is_full() {
-                wait_for_turn(&mut refilled_at).await;
+                wait_for_turn(&mut writer).await;
             }
+            // Only the reports that stale programs have caught up have a due time.
             if due_at.is_some() {
                 queue.catch_up.lock().count_batch(Instant::now());
             }

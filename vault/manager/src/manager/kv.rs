@@ -56,11 +56,13 @@ impl Manager {
         let authorize = || self.permissions_now(context.actor.as_ref()).require(&required);
         // Authorize first, so that a caller cannot occupy the queue of another team's secret.
         if authorize().is_err() {
+            // Another manager may just have granted the permission.
             Box::pin(self.catch_up()).await?;
             self.audit_secret_named(&context, name);
             authorize()?;
         }
 
+        // Concurrent writes to one secret would be sealed for the same version, so they take turns.
         let queue = self.key_queues.get_or_create(name.folded(), Mutex::default);
         let _guard = queue.lock().await;
 
@@ -89,7 +91,7 @@ impl Manager {
             }
         }
 
-        Err(CallError::from(Refusal::NumberTaken).into())
+        Err(Refusal::NumberTaken.into())
     }
 
     /// Adds a secret to a call's audit record, so that a denied change can be found by its name.
@@ -109,14 +111,13 @@ impl Manager {
         write: &KvWrite,
     ) -> Result<Option<KvAction>, AccessError> {
         let secret = state.secrets().get(key.id).map(AsRef::as_ref);
-        let merged = match secret {
-            Some(secret) if write.is_patch => {
-                self.patch_latest_version(state, secret, &write.object)?
+        let mut merged = None;
+        if write.is_patch {
+            let Some(secret) = secret else { return Ok(None) };
+            merged = self.patch_latest_version(state, secret, &write.object)?;
+            if merged.is_none() {
+                return Ok(None);
             }
-            _ => None,
-        };
-        if write.is_patch && merged.is_none() {
-            return Ok(None);
         }
 
         let object = merged.as_ref().unwrap_or(&write.object);

@@ -186,7 +186,8 @@ impl Manager {
         };
 
         let permissions = self.permissions(&before, context);
-        // Forcing skips the templates for a secret, but only the displacement check for the rest.
+        // A forced change to a secret skips all checks. Any other forced change skips only the
+        // check for displacement, and must still leave the templates working.
         let changes_secret = matches!(action, Action::Secret(_));
         if changes_secret && context.is_forced {
             return Ok(());
@@ -289,6 +290,7 @@ impl Manager {
         let contents = Arc::clone(&volume.spec.task);
 
         Ok(blocking_or_never(move || {
+            // The work continues if the caller times out, so it must hold the permit itself.
             let _turn = turn;
             find_failures(&inputs, &contents, &facts, &nodes)
         })
@@ -395,6 +397,7 @@ impl Input {
         work: &WorkBudget,
     ) -> Option<RenderFailure> {
         let text = self.content.expose();
+        // Remember the last name that was looked up, because an error does not contain it.
         let mut last_name = String::new();
         let mut look_up = |lookup: TemplateLookup, name: &str| {
             name.clone_into(&mut last_name);

@@ -101,6 +101,7 @@ async fn build_draft(
     let parent_dir = RealDir::open(state_dir)?;
     let mut files = Files::read(&path, unlock)?;
     let before = files.membership;
+    // A store takes ownership of its keys, so each one needs the files to be read again.
     let salvaged = build_store(&files, Files::read(&path, unlock)?, &limits)?.salvage().await?;
 
     let recovered = RecoveredState {

@@ -104,6 +104,7 @@ impl Manager {
 
         if !missing.is_empty() {
             let is_partial = !restored.is_empty();
+            // A new secret starts at version 1.
             restored.extend(missing.iter().map(|draft| (draft.name.clone(), 1)));
             match self.create_secrets(context, Class::Secret, missing).await {
                 Ok(_) => {}

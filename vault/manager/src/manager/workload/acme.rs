@@ -107,18 +107,19 @@ impl Manager {
         let state = self.read().await?.state;
         let now = self.wall_time();
         let sender = state.authenticate_acme(jws, url, now)?;
+        let address = context.actor.as_ref().and_then(|actor| actor.address);
+        // A sender without an account gets this new ID if it is registering one.
         let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
 
-        if sender.account.is_some() && is_first {
-            context.add_audit_note(&format!("ACME account {account}"));
-            self.signing.nonces.spend(&state, account, sender.nonce)?;
+        if let Some(existing) = &sender.account {
+            if is_first {
+                context.add_audit_note(&format!("ACME account {account}"));
+                self.signing.nonces.spend(&state, account, sender.nonce)?;
+            }
+            require_source(&state, address, existing.external_key)?;
         }
 
-        let address = context.actor.as_ref().and_then(|actor| actor.address);
-        if let Some(account) = &sender.account {
-            require_source(&state, address, account.external_key)?;
-        }
-
+        // Reads and revocations end here. Every other request becomes a step in the Raft log.
         let source = address.map_or_default(|address| address.to_string());
         let client = format!("account {account} at {source}");
         let open_key = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
@@ -138,6 +139,7 @@ impl Manager {
             }
         };
 
+        // The external key of a new account is known only now that its binding has been verified.
         if let ClientStep::Register { external_key, .. } = step {
             require_source(&state, address, external_key)?;
         }
@@ -150,6 +152,8 @@ impl Manager {
             client,
             step,
         };
+
+        // The reply to a registration repeats the client's binding, which is not stored.
         Ok(match (self.propose_acme(&state, change).await?, binding) {
             (AcmeReply::Account(account), Some(binding)) => AcmeReply::NewAccount(account, binding),
             (reply, _) => reply,

@@ -66,6 +66,7 @@ impl Manager {
         change: &CaChange,
     ) -> Result<Option<CertAction>, CertError> {
         let current = state.workload().authority.as_deref();
+        // A cluster without a CA counts as stable, at version 0.
         let phase = current.map_or(Phase::Stable, |authority| authority.phase);
         let version = current.map_or(0, |authority| authority.version);
 
@@ -164,6 +165,7 @@ impl Manager {
         };
         require_separate_root(state, &imported.root)?;
 
+        // A chain that leads to the current root replaces only the signing CA.
         let current = state.workload().authority.as_deref().map(Authority::root);
         let (root_id, root) = match current.filter(|root| root.certificate == imported.root) {
             Some(current) => (current.id, None),

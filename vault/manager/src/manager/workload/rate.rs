@@ -33,6 +33,7 @@ impl SigningRates {
         per_hour: u32,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
+        // Each grant of a service and each ACME account has an allowance of its own.
         let grant = match request.requester {
             Requester::User if request.owner.is_empty() => return Ok(()),
             Requester::Service { grant, .. } | Requester::Task { grant, .. } => Some(grant),

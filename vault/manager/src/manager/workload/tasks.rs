@@ -86,6 +86,7 @@ impl Manager {
         })
     }
 
+    /// Makes one attempt to return a task's certificate, issuing or renewing it first if needed.
     async fn try_task_certificate(
         &self,
         node: NodeId,
