@@ -76,7 +76,9 @@ pub(crate) use reading::{
     DiffArgs, ExecArgs, ExportArgs, ExportCommand, ReadSecretArgs, SecretCommand,
 };
 pub(crate) use root::RootArgs;
-pub(crate) use secret::{ChangeArgs, CreateArgs, RotateArgs, SharedCommand, WaitFor};
+pub(crate) use secret::{
+    ChangeArgs, CreateArgs, RollbackSecretsArgs, RotateArgs, SharedCommand, WaitFor,
+};
 pub(crate) use service::{
     CreateServiceArgs, LogsArgs, RunArgs, ServiceCommand, UpdateServiceArgs, WaitArgs,
 };

@@ -175,6 +175,7 @@ async fn cluster_command(
     }
 }
 
+/// Runs a `coffer service` subcommand.
 async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Failure> {
     match command {
         ServiceCommand::Create(args) => Box::pin(service::create(host, *args)).await,

@@ -89,6 +89,7 @@ pub(crate) fn parse_config(text: &str) -> Result<GrantRequest, GrantError> {
     parse_for_class(Class::Config, text)
 }
 
+/// Parses a name or a list of `KEY=VALUE` fields, and fills in the default target.
 fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
     let mut request = GrantRequest { mode: MODE_DEFAULT, ..GrantRequest::default() };
 
@@ -101,6 +102,7 @@ fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError>
         text.clone_into(&mut request.source);
     }
 
+    // In either form, the source may end in `@VERSION`.
     if let Some((name, version)) = split_version(&request.source) {
         if version.is_empty() {
             return Err(GrantError::VersionMissing(request.source));

@@ -138,8 +138,9 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
         )));
     }
 
-    // The volumes' variables replace those of the same name.
     fill_in(&mut config["process"], &values);
+
+    // The volumes' variables replace those of the same name.
     let original = config["process"]["env"].take();
     let kept = entries(&original).filter(|entry| !variables.contains_key(variable_name(entry)));
     let added = variables.iter().map(|(name, value)| format!("{name}={value}"));

@@ -53,13 +53,8 @@ pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> 
         }
     }
 
-    if !has_protocol {
-        return Err(ExternalCaError::NoProtocol);
-    }
-    if url.is_none() {
-        return Err(ExternalCaError::NoUrl);
-    }
-    Ok(ExternalCa { url, certificate })
+    has_protocol.ok_or(ExternalCaError::NoProtocol)?;
+    Ok(ExternalCa { url: Some(url.ok_or(ExternalCaError::NoUrl)?), certificate })
 }
 
 #[cfg(test)]

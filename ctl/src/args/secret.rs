@@ -138,23 +138,7 @@ pub(crate) enum SharedCommand {
     #[command(
         after_help = "Each rollback goes one step further back, and skips versions that were rolled back. If a canary is running, it is aborted and the current version is kept. Multiple secrets change atomically.\n\nExample:\n  coffer secret rollback db-user db-password"
     )]
-    Rollback {
-        /// Undo a change to a folder. Each argument is then NAME@VERSION under this prefix, or
-        /// NAME@none to remove the secret
-        #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "to")]
-        changed_prefix: Option<String>,
-        /// The version to go back to, once for each secret. Without a terminal, a rollback that
-        /// follows a rollback needs this
-        #[arg(long, value_name = "VERSION", value_parser = |text: &str| text.trim_start_matches('v').parse::<u32>())]
-        to: Vec<u32>,
-        /// Roll back even to a version that a case lists as exposed
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        wait: ChangeWaitArgs,
-        #[arg(value_name = "SECRET", required = true)]
-        references: Vec<String>,
-    },
+    Rollback(RollbackSecretsArgs),
     /// List a secret's versions and the services that use them
     #[command(
         after_help = "HOLDERS counts tasks, containers and systemd units.\n\nExample:\n  coffer secret versions db-password"
@@ -192,6 +176,25 @@ pub(crate) enum SharedCommand {
     #[command(override_usage = "coffer secret update [OPTIONS] SECRET")]
     #[command(after_help = "Example:\n  coffer secret update --label-add env=prod db-password")]
     Update(ChangeArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RollbackSecretsArgs {
+    /// Undo a change to a folder. Each argument is then NAME@VERSION under this prefix, or
+    /// NAME@none to remove the secret
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "to")]
+    pub(crate) changed_prefix: Option<String>,
+    /// The version to go back to, once for each secret. Without a terminal, a rollback that
+    /// follows a rollback needs this
+    #[arg(long, value_name = "VERSION", value_parser = |text: &str| text.trim_start_matches('v').parse::<u32>())]
+    pub(crate) to: Vec<u32>,
+    /// Roll back even to a version that a case lists as exposed
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) wait: ChangeWaitArgs,
+    #[arg(value_name = "SECRET", required = true)]
+    pub(crate) references: Vec<String>,
 }
 
 #[derive(Debug, Args)]

@@ -189,12 +189,8 @@ impl SettingArgs {
 
         let task = Arc::make_mut(&mut spec.task);
         set_parsed(&mut task.workdir, self.workdir, Workdir::parse, Workdir::default())?;
-        set_parsed(
-            &mut task.hostname,
-            self.hostname,
-            |name| Hostname::parse(name).map(Some),
-            None,
-        )?;
+        let hostname = &mut task.hostname;
+        set_parsed(hostname, self.hostname, |text| Hostname::parse(text).map(Some), None)?;
         set_parsed(&mut task.stop.signal, self.stop_signal, Signal::parse, Signal::TERM)?;
         set_if_some(&mut task.stop.grace_ns, self.stop_grace_period);
         if let Some(user) = self.user {

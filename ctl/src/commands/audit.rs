@@ -126,6 +126,7 @@ fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery
         calls: args.call.clone(),
         refused: args.refused,
         node: args.node.as_deref().unwrap_or(node).to_owned(),
+        // With a limit of 0, the daemon chooses how many records to send.
         limit: args.lines.unwrap_or(0),
         follow: args.follow,
         after: args.cursor_file.as_deref().map(load_cursor).transpose()?.flatten(),

@@ -69,29 +69,15 @@ pub(crate) enum ClusterError {
     ApiPortFailed(String),
 }
 
-/// Makes this node the first manager of a cluster.
+/// Makes this node the first manager of a cluster, applies the flags that need a running cluster,
+/// and tells the user what to do next.
 pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Result<(), Failure> {
     // Validate the flags before anything is created.
-    let availability = args.availability.map(parse_availability).transpose()?;
+    let availability = args.availability.clone().map(parse_availability).transpose()?;
     let external_root = root::external_root(&args.external_ca)?;
 
     let client = Client::connect(host).await?;
-    let request = InitRequest {
-        advertise_addr: args.advertise_addr,
-        autolock: args.autolock,
-        volumes: args.volumes,
-        availability,
-        if_missing: args.if_missing.is_set,
-        ..InitRequest::default()
-    };
-    let (mut response, unlock_key) = match client.init(request, &args.settings).await {
-        Err(CallError::Refused { reason: Some(ErrorReason::ClusterExists), .. })
-            if args.volumes =>
-        {
-            return Err(ClusterError::AlreadyInCluster.into());
-        }
-        result => result?,
-    };
+    let (mut response, unlock_key) = create(&client, &args, availability).await?;
     if response.is_unchanged {
         args.if_missing.report_unchanged("the cluster");
         return Ok(());
@@ -110,7 +96,8 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
         lock::lock_new_cluster(&client, dialect, "\n", key).await?;
     }
 
-    // A new cluster has no services, so no task can have started in the meantime.
+    // The first node always starts out active. The cluster has no services yet, so no task can
+    // have started on it in the meantime.
     if availability.is_some() {
         let change = UpdateNodeRequest { availability, ..UpdateNodeRequest::default() };
         client.update_node(&response.node_id, change).await?;
@@ -124,6 +111,29 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
         out::progress(AUTOLOCK_HINT)?;
     }
     Ok(())
+}
+
+/// Has the daemon create the cluster. With `--autolock`, also returns the pending unlock key.
+async fn create(
+    client: &Client,
+    args: &InitArgs,
+    availability: Option<i32>,
+) -> Result<(InitResponse, Option<PendingKey>), Failure> {
+    let request = InitRequest {
+        advertise_addr: args.advertise_addr.clone(),
+        autolock: args.autolock,
+        volumes: args.volumes,
+        availability,
+        if_missing: args.if_missing.is_set,
+        ..InitRequest::default()
+    };
+    client.init(request, &args.settings).await.map_err(|error| match error {
+        // The user may only have wanted to turn on volumes, so explain how to do that.
+        CallError::Refused { reason: Some(ErrorReason::ClusterExists), .. } if args.volumes => {
+            ClusterError::AlreadyInCluster.into()
+        }
+        error => error.into(),
+    })
 }
 
 /// Switches a new cluster to an external CA. The cluster has to be created with its own root first,
@@ -362,23 +372,21 @@ pub(crate) async fn update(
     // The update takes up to three calls. Do a dry run of all but the first, so that a rejected
     // call cannot leave the update partly applied.
     let client = Client::connect(host).await?;
-    let dry_run = true;
     if changes_backups && changes_ca {
-        client.schedule_backups(&args, dry_run).await?;
+        client.schedule_backups(&args, /* dry_run */ true).await?;
     }
     if changes_settings && (changes_ca || changes_backups) {
-        client.update_cluster(&args, dry_run).await?;
+        client.update_cluster(&args, /* dry_run */ true).await?;
     }
 
-    let dry_run = false;
     if changes_ca {
         root::set_external_cas(&client, &args.external_ca).await?;
     }
     if changes_backups {
-        client.schedule_backups(&args, dry_run).await?;
+        client.schedule_backups(&args, false).await?;
     }
     let unlock_key =
-        if changes_settings { client.update_cluster(&args, dry_run).await? } else { None };
+        if changes_settings { client.update_cluster(&args, false).await? } else { None };
 
     out::progress(format_args!("{} updated.", dialect.capitalized_noun()))?;
     if args.autolock.is_some() {

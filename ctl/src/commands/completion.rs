@@ -65,7 +65,8 @@ pub(crate) async fn complete(host: &Host, command_line: &[String]) -> Result<(),
 
 /// Lists the names of the objects of a kind. Only secrets and configs are filtered by `prefix`.
 async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Failure> {
-    // A stale read is good enough, and works without a leader. The certificate calls have none.
+    // A stale read is good enough, and works without a leader, but the certificate calls do not
+    // support it.
     let is_cert = matches!(kind, Kind::Cert | Kind::CertProfile);
     let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
     let client = Client::connect(&host.with_consistency(consistency)).await?;

@@ -134,6 +134,8 @@ impl Progress {
         Some(monitor_period(service).saturating_sub(self.converged_at?.elapsed()))
     }
 
+    /// Returns the lines about a rollback, failed tasks and scheduling that are new since the last
+    /// call.
     fn new_problems(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(update) = &service.update

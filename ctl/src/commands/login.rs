@@ -114,6 +114,7 @@ fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context,
         (None, None) => default_name(&line.addr)?,
     };
 
+    // Without a matching root, a context of this name belongs to another cluster.
     let existing = contexts.iter().find(|existing| existing.name == name);
     if explicit_name.is_none() && same_root.is_none() && existing.is_some() {
         return Err(LoginError::Taken(name.as_str().to_owned()).into());

@@ -69,16 +69,40 @@ impl From<RunError> for Failure {
     }
 }
 
-/// Runs a command, and returns its exit code.
-pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
-    // Any other code could be mistaken for the command's own.
-    let outcome = Box::pin(run_in_service(host, args)).await;
-    Ok(outcome.map_err(|failure| failure.with_code(CODE_NOT_RUN))??)
+/// A service that has been created for the command, and what it takes to supervise it.
+struct Launch {
+    client: Client,
+    id: String,
+    key: [u8; 32],
+    stop_timeout: Duration,
+    signals: Signals<'static>,
 }
 
-/// Creates a service for the command, and removes it afterward. The outer error means that the
-/// service could not be created, and the inner result is the command's outcome.
-async fn run_in_service(host: &Host, args: RunArgs) -> Result<Result<(), RunError>, Failure> {
+/// Runs a command in a service of its own, and removes that service afterward. A failure carries
+/// the command's exit code.
+pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
+    // Any other code could be mistaken for the command's own.
+    let Launch { client, id, key, stop_timeout, signals } =
+        Box::pin(launch(host, args)).await.map_err(|failure| failure.with_code(CODE_NOT_RUN))?;
+
+    let mut was_interrupted = false;
+    let mut signals = signals.inspect(|number| was_interrupted |= *number == SIGINT).boxed();
+    let result = Box::pin(supervise(&client, &id, &key, &mut signals, stop_timeout)).await;
+
+    // If this fails, the cluster removes the service by itself.
+    timeout(END_TIMEOUT, client.remove_service(&id)).await.ok();
+    drop(signals);
+
+    // A shell ends its script or loop only if its child was killed by SIGINT, so die of that
+    // signal. Going through `exec` resets our handler for it.
+    if was_interrupted && matches!(result, Err(RunError::Ended(CODE_INTERRUPTED))) {
+        drop(Command::new("/bin/sh").args(["-c", "kill -INT $$"]).exec());
+    }
+    Ok(result?)
+}
+
+/// Creates the service that runs the command.
+async fn launch(host: &Host, args: RunArgs) -> Result<Launch, Failure> {
     service::refuse_duplicates(&args.secrets, &args.configs)?;
     let env = args.env.resolve()?;
     let client = Client::connect(host).await?;
@@ -94,27 +118,13 @@ async fn run_in_service(host: &Host, args: RunArgs) -> Result<Result<(), RunErro
     let stop_timeout = Duration::from_nanos(spec.task.stop.grace_ns).saturating_add(END_TIMEOUT);
 
     // Catch signals before the service exists, so that Ctrl-C cannot leave it behind.
-    let mut was_interrupted = false;
     let signals = streams::catch_signals().map_err(Failure::startup)?;
-    let mut signals = signals.inspect(|number| was_interrupted |= *number == SIGINT).boxed();
-
     let id = if is_named {
         client.create_service(&spec).await?
     } else {
         Box::pin(name::create_service(host, &client, spec)).await?
     };
-    let result = Box::pin(supervise(&client, &id, &key, &mut signals, stop_timeout)).await;
-
-    // If this fails, the cluster removes the service by itself.
-    timeout(END_TIMEOUT, client.remove_service(&id)).await.ok();
-    drop(signals);
-
-    // A shell ends its script or loop only if its child was killed by SIGINT, so die of that signal.
-    // Going through `exec` resets our handler for it.
-    if was_interrupted && matches!(result, Err(RunError::Ended(CODE_INTERRUPTED))) {
-        drop(Command::new("/bin/sh").args(["-c", "kill -INT $$"]).exec());
-    }
-    Ok(result)
+    Ok(Launch { client, id, key, stop_timeout, signals })
 }
 
 /// Builds the spec of a service that runs the command once, for the client that has `key`.

@@ -31,9 +31,8 @@ use coffer_core::secret::Class;
 
 use self::change::DestroyOptions;
 use self::schedule::NewSchedule;
-use crate::args::folders::ChangeWaitArgs;
 use crate::args::schedule::ScheduleArgs;
-use crate::args::{CreateArgs, ListArgs, SharedCommand};
+use crate::args::{CreateArgs, ListArgs, RollbackSecretsArgs, SharedCommand};
 use crate::client::{Client, CreateOptions};
 use crate::commands::if_missing::{Existing, found};
 use crate::exit::Failure;
@@ -118,17 +117,7 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             let goal = wait::Goal { canary: canary.is_some() && !detach, holders: wait };
             change::activate(host, class, &targets, force, canary, goal, timeout).await
         }
-        SharedCommand::Rollback { changed_prefix, to, wait, force, references } => {
-            if let Some(prefix) = changed_prefix {
-                class.is_secret().ok_or(SecretError::ConfigPrefix)?;
-                return Box::pin(folder::roll_back(host, &prefix, &references, force, wait)).await;
-            }
-            if let Some(folder) = references.iter().find(|name| name.ends_with('/')) {
-                return Err(SecretError::FolderRollback(folder.clone()).into());
-            }
-            let ChangeWaitArgs { wait, timeout } = wait;
-            Box::pin(change::roll_back(host, class, &references, to, force, wait, timeout)).await
-        }
+        SharedCommand::Rollback(args) => Box::pin(roll_back(host, class, args)).await,
         SharedCommand::Versions { quiet, format, read, reference } => {
             let host = &host.with_consistency(read);
             versions::list(host, class, &ListArgs { quiet, format }, &reference).await
@@ -139,6 +128,20 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
         }
         SharedCommand::Update(args) => change::update(host, class, args).await,
     }
+}
+
+/// Rolls back the named objects, or with `--prefix` undoes a change to a folder.
+async fn roll_back(host: &Host, class: Class, args: RollbackSecretsArgs) -> Result<(), Failure> {
+    let RollbackSecretsArgs { changed_prefix, to, wait, force, references } = args;
+    if let Some(prefix) = changed_prefix {
+        class.is_secret().ok_or(SecretError::ConfigPrefix)?;
+        return Box::pin(folder::roll_back(host, &prefix, &references, force, wait)).await;
+    }
+
+    if let Some(folder) = references.iter().find(|name| name.ends_with('/')) {
+        return Err(SecretError::FolderRollback(folder.clone()).into());
+    }
+    Box::pin(change::roll_back(host, class, &references, to, force, wait.wait, wait.timeout)).await
 }
 
 /// Creates one object, or one per file in a directory, and prints the IDs.
@@ -208,7 +211,7 @@ async fn compare(
     let stored = secret.expiry.unwrap_or_default();
     let requested = options.expiry.unwrap_or_default();
 
-    // Each entry is the name of a difference, and whether the object is as requested in that respect.
+    // Each entry names a possible difference, and says whether the object matches in that respect.
     let settings = vec![
         ("having no current value", has_value),
         ("having no fields", !(options.is_object && is_raw)),

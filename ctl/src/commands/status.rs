@@ -79,6 +79,7 @@ fn node_state(status: &StatusResponse) -> &'static str {
     }
 }
 
+/// Formats the status as one line of JSON.
 fn status_to_json(status: &StatusResponse) -> String {
     let warnings = all_warnings(status).into_iter().map(
         |warning| json!({ "Text": warning.text, "Hint": warning.hint, "Urgent": warning.urgent }),
@@ -204,6 +205,7 @@ fn summary(status: &StatusResponse, now: u64, is_verbose: bool) -> Vec<(&'static
     ]
 }
 
+/// Returns the labeled lines that describe the cluster on an unlocked manager.
 fn manager_summary(
     status: &StatusResponse,
     now: u64,
@@ -265,6 +267,7 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
     let header = ["CONTROLLER", "SUCCEEDED", "FAILURES", "NEXT", "FAILED", "ERROR"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     for controller in controllers {
+        // A controller without a next time runs only when the state changes.
         let next = match whole_secs(controller.next_at) {
             0 => "on next change".to_owned(),
             next_at => format!("in {}", format_approximate_duration(next_at.saturating_sub(now))),

@@ -205,6 +205,7 @@ fn order_in_service(task: &Task) -> impl Ord {
     (task.slot, task.slot_or_node(), is_retired, Reverse(task.status_at))
 }
 
+/// Builds a task's row, with its cells in the order of `COLUMNS`.
 fn row(task: &Task, name: String, style: &RowStyle) -> Row {
     let state = task.current().display_name();
     let state_and_age = match task.status_at {

@@ -23,8 +23,8 @@ struct Component {
     version: String,
 }
 
-/// Prints both versions. An unreachable daemon is a failure only with `check`, because scripts run this
-/// command to check that the client is installed.
+/// Prints both versions. An unreachable daemon is a failure only with `check`, because scripts run
+/// this command to check that the client is installed.
 pub(crate) async fn show(
     selection: &HostSelection,
     check: bool,

@@ -160,8 +160,8 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     args.certificates.apply(&mut contents.certificates, None)?;
     contents.has_roots = args.ca.unwrap_or(contents.has_roots);
 
-    // `follow` depends on `has_variables`, so set that first.
     following::unfollow(&mut contents.environment, &args.unfollow)?;
+    // `follow` depends on `has_variables`, so set that first.
     contents.environment.has_variables = args.env.unwrap_or(contents.environment.has_variables);
     following::follow(&client, &mut contents, &args.follow).await?;
     if args.env == Some(false) {

@@ -80,6 +80,7 @@ pub(crate) struct StackService {
     pub(crate) registry: Option<GrantRequest>,
 }
 
+/// Parses the service that has this key in the file.
 pub(super) fn read(
     key: &str,
     node: &YamlNode<'_>,
@@ -308,6 +309,7 @@ fn read_deploy(
     spec.mode = node
         .or_default("mode", |mode| mode.word("replicated, global, replicated-job or global-job"))?;
 
+    // A global service has one task on each node, and stores 0 as its number of replicas.
     if spec.is_global() && node.member("replicas").is_some() {
         return Err(node.type_error("specified without replicas when its mode is global"));
     }
@@ -320,10 +322,7 @@ fn read_deploy(
         spec.restart = read_restart_policy(&policy)?;
     }
 
-    match node.member("placement") {
-        Some(placement) => read_placement(&placement, spec),
-        None => Ok(()),
-    }
+    node.or_default("placement", |placement| read_placement(placement, spec))
 }
 
 fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {

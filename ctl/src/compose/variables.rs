@@ -62,11 +62,10 @@ impl<'a> Variables<'a> {
             Value::Object(members) => {
                 // A document that is printed must not reveal the value of a secret.
                 let hides_content = self.is_shown && path.starts_with("secrets.");
-                let skipped = if hides_content { Some("content") } else { None };
-                for (name, value) in
-                    members.iter_mut().filter(|(name, _)| Some(name.as_str()) != skipped)
-                {
-                    self.expand_value(&format!("{path}.{name}"), value)?;
+                for (name, value) in members {
+                    if !(hides_content && name == "content") {
+                        self.expand_value(&format!("{path}.{name}"), value)?;
+                    }
                 }
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}

@@ -81,6 +81,7 @@ struct CertificateRow {
 }
 
 impl CertificateRow {
+    /// Describes a certificate, and how much of its lifetime is left at `now`.
     fn new(entry: &TimelineEntry, now: i64) -> Self {
         let remaining_secs = entry.expiry_secs.saturating_sub((now / NS_PER_SEC).unsigned_abs());
         let lifetime_secs = entry.expiry_secs.saturating_sub(entry.start_secs).max(1);

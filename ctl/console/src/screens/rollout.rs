@@ -117,6 +117,7 @@ enum BlockStyle {
 }
 
 impl Panel {
+    /// Summarizes how far a version has spread, with a row for each service or volume.
     pub(super) fn new(rollout: &v1::Rollout, now: i64) -> Self {
         let tally = rollout.tally.unwrap_or_default();
         let target = rollout.target;
@@ -155,6 +156,7 @@ impl Panel {
 }
 
 impl Row {
+    /// Builds the row of one service or volume, with a block for each of its holders.
     fn new(group: &RolloutGroup, target: u32) -> Self {
         let (name, icon) = match group.name.as_str() {
             "" => ("Hidden from you", "lock"),

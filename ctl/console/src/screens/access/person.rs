@@ -33,6 +33,7 @@ struct PersonPage {
     bindings: Vec<v1::Binding>,
 }
 
+/// Shows an identity or a group, with its own roles and those that it inherits from its groups.
 pub(super) async fn show(
     State(cluster): State<Cluster>,
     Query(Selection { name }): Query<Selection>,

@@ -58,6 +58,8 @@ impl Draft {
         Ok(draft)
     }
 
+    /// Adds the edits from the table, whose fields are named `set:NAME`, `add:NAME` and
+    /// `remove:NAME`.
     fn add_rows(&mut self, form: &Pairs) {
         let mut new_rows = 0;
         for (key, value) in form {

@@ -100,7 +100,8 @@ impl Review {
             shows_values,
         };
 
-        // The fingerprint goes to the browser, so it covers each name, version and action, but no value.
+        // The fingerprint goes to the browser, so it covers each name, version and action, but no
+        // value.
         let mut steps = digest::Context::new(&digest::SHA256);
         for (name, edit) in edits {
             let secret = secrets.get(&name);
@@ -116,7 +117,8 @@ impl Review {
         Ok(review)
     }
 
-    /// Adds an edit to the batch and to the rows, or to the problems if someone else got there first.
+    /// Adds an edit to the batch and to the rows, or to the problems if someone else has changed
+    /// the secret in the meantime.
     fn add(
         &mut self,
         name: String,
@@ -126,6 +128,7 @@ impl Review {
     ) {
         let old = current.map(|plain| plain.value.as_slice());
         let new = value.as_deref().map(str::as_bytes);
+        // An edit without a value is a removal, which changes nothing if the secret is absent.
         let is_unchanged = if new.is_some() { new == old } else { secret.is_none() };
 
         if !is_unchanged && let Some(conflict) = self.conflict(&name, secret) {

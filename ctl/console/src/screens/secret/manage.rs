@@ -204,6 +204,7 @@ pub(super) async fn show_expiry(
     Ok(expiry_page(&secret, text).respond(None))
 }
 
+/// Sets or removes a secret's expiry date. On failure, shows the form again with the error.
 pub(super) async fn set_expiry(
     State(cluster): State<Cluster>,
     Form(form): Form<Fields>,
