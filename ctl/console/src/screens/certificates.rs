@@ -106,13 +106,7 @@ impl CertificateRow {
             name,
             link: link(entry),
             source: source(entry),
-            period: match remaining_secs.div_ceil(SECS_PER_DAY) {
-                0 => "Expired",
-                1..=7 => "Within a week",
-                8..=30 => "Within 30 days",
-                31..=366 => "Within a year",
-                _ => "Later",
-            },
+            period: period(remaining_secs),
             expiry: Moment::new(now, expiry),
             date: timestamp.split('T').next().unwrap_or_default().to_owned(),
             lifetime: duration(lifetime_secs),
@@ -134,6 +128,17 @@ async fn timeline(
         timeline.entries.iter().map(|entry| CertificateRow::new(entry, cluster.now())).collect();
     let page = TimelinePage { selection, timeline, rows };
     Ok(Page::new(Section::Certificates, "Certificates", &page))
+}
+
+/// Returns the heading under which a certificate is listed.
+fn period(remaining_secs: u64) -> &'static str {
+    match remaining_secs.div_ceil(SECS_PER_DAY) {
+        0 => "Expired",
+        1..=7 => "Within a week",
+        8..=30 => "Within 30 days",
+        31..=366 => "Within a year",
+        _ => "Later",
+    }
 }
 
 /// Returns the kind and name of an entry's requester.

@@ -331,10 +331,8 @@ pub(super) fn examples(lines: &[String]) -> Vec<String> {
 fn reasons(holders: &[RolloutHolder]) -> Vec<(String, String)> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     for holder in holders.iter().filter(|holder| !holder.reason.is_empty()) {
-        names
-            .entry((BlockStyle::of(holder, holder.held), &holder.reason))
-            .or_default()
-            .push(full_name(holder));
+        let style = BlockStyle::of(holder, holder.held);
+        names.entry((style, &holder.reason)).or_default().push(full_name(holder));
     }
     let urgent_first = names.into_iter().rev();
     urgent_first.map(|((_, reason), names)| (examples(&names).join(", "), reason.clone())).collect()

@@ -96,24 +96,18 @@ async fn list(
     let v1::ListServicesResponse { services, next, .. } =
         call!(cluster, ServicesClient::list_services(request)).await?;
     let rows = services.into_iter().map(|service| Summary::new(service, cluster.now())).collect();
-    Ok(Page::new(
-        Section::Services,
-        SERVICES.title,
-        &ServiceList { kind: SERVICES, rows, is_first, next },
-    ))
+    let list = ServiceList { kind: SERVICES, rows, is_first, next };
+    Ok(Page::new(Section::Services, SERVICES.title, &list))
 }
 
 impl Summary {
     fn new(service: v1::Service, now: i64) -> Self {
         let running = (service.running_tasks, "running");
         let (task_count, state) = service.job.map_or(running, |job| (job.completed, "completed"));
+        let desired = number(service.desired_tasks);
         Self {
             status: status(&service),
-            progress: format!(
-                "{} of {} {state}",
-                number(task_count),
-                number(service.desired_tasks)
-            ),
+            progress: format!("{} of {desired} {state}", number(task_count)),
             updated: Moment::new(now, service.updated_at),
             is_hidden: service.spec.as_ref().is_some_and(|spec| spec.command == ["(hidden)"]),
             spec: service.spec.unwrap_or_default(),

@@ -58,12 +58,9 @@ impl RequestRow {
     /// Returns the command that has the same effect as approving the request.
     fn grant_command(&self) -> String {
         let v1::Binding { identity, role, names, .. } = &self.binding;
-        let duration = &self.duration;
-        format!(
-            "coffer access grant {} {role} {} --for {duration}",
-            quoted(identity),
-            quoted(names)
-        )
+        let identity = quoted(identity);
+        let names = quoted(names);
+        format!("coffer access grant {identity} {role} {names} --for {}", self.duration)
     }
 }
 

@@ -105,17 +105,7 @@ impl Comparison {
         inputs: &[String],
         depth: Depth,
     ) -> Result<Self, ConsoleError> {
-        if inputs.len() > FOLDERS_MAX {
-            return Err(ConsoleError::invalid(format!("Choose at most {FOLDERS_MAX} folders.")));
-        }
-
-        let mut folders = Vec::new();
-        for input in inputs {
-            let folder = parse_folder(input)?.to_string();
-            if !folders.contains(&folder) {
-                folders.push(folder);
-            }
-        }
+        let folders = parse_folders(inputs)?;
         if folders.len() < 2 {
             return Ok(Self { folders, ..Self::default() });
         }
@@ -157,6 +147,22 @@ impl Comparison {
     fn different_count(&self) -> usize {
         self.rows.iter().filter(|row| row.is_different).count()
     }
+}
+
+/// Validates the folders that the user typed, and drops those that are repeated.
+fn parse_folders(inputs: &[String]) -> Result<Vec<String>, ConsoleError> {
+    if inputs.len() > FOLDERS_MAX {
+        return Err(ConsoleError::invalid(format!("Choose at most {FOLDERS_MAX} folders.")));
+    }
+
+    let mut folders = Vec::new();
+    for input in inputs {
+        let folder = parse_folder(input)?.to_string();
+        if !folders.contains(&folder) {
+            folders.push(folder);
+        }
+    }
+    Ok(folders)
 }
 
 /// The inputs from which the rows are made.

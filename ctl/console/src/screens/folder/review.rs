@@ -3,6 +3,8 @@
 //! The draft stays in the browser, which submits it again to save it. It is saved only if the
 //! comparison still gives the steps that the user saw.
 
+use std::collections::BTreeMap;
+
 use askama::Template;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -13,7 +15,7 @@ use ring::digest;
 
 use super::batch::{Batch, Reach, name_of};
 use super::draft::{Draft, Edit};
-use super::{Pairs, invisible_part, look_up, preview, read, values_of};
+use super::{Pairs, Secrets, invisible_part, look_up, preview, read, values_of};
 use crate::cluster::Cluster;
 use crate::error::ConsoleError;
 use crate::input::Form;
@@ -70,6 +72,17 @@ pub(super) async fn save(
     Ok(review.check(&cluster).await.with_status(StatusCode::CONFLICT).into_response())
 }
 
+/// Identifies the steps that the user is shown. It goes to the browser, so it covers each name,
+/// version and action, but no value.
+fn fingerprint(folder: &str, edits: &BTreeMap<String, Edit>, secrets: &Secrets) -> String {
+    let mut steps = digest::Context::new(&digest::SHA256);
+    for (name, edit) in edits {
+        let index = secrets.get(name).map(|secret| secret.version_index);
+        steps.update(format!("{folder}{name} {index:?} {}\n", edit.value.is_some()).as_bytes());
+    }
+    HEXLOWER.encode(steps.finish().as_ref())
+}
+
 impl Review {
     /// Compares the submitted draft with the folder's current secrets.
     async fn new(cluster: &Cluster, form: &Pairs) -> Result<Self, ConsoleError> {
@@ -96,23 +109,17 @@ impl Review {
             rows: Vec::new(),
             batch: Batch::new(&folder),
             reach: Reach::default(),
-            fingerprint: String::new(),
+            fingerprint: fingerprint(&folder, &edits, &secrets),
             shows_values,
         };
 
-        // The fingerprint goes to the browser, so it covers each name, version and action, but no
-        // value.
-        let mut steps = digest::Context::new(&digest::SHA256);
         for (name, edit) in edits {
             let secret = secrets.get(&name);
-            let index = secret.map(|secret| secret.version_index);
-            steps.update(format!("{folder}{name} {index:?} {}\n", edit.value.is_some()).as_bytes());
             let current = values.get(&format!("{folder}{name}"));
             review.add(name, edit, secret, current);
         }
 
         review.draft.warnings.extend_from_slice(&review.batch.warnings);
-        review.fingerprint = HEXLOWER.encode(steps.finish().as_ref());
         review.rows.sort_by_key(|row| (row.is_unchanged, row.line));
         Ok(review)
     }
