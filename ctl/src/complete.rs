@@ -67,12 +67,7 @@ pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Com
     }
 
     if last.starts_with('-') {
-        let options = command.get_arguments().chain(root.get_arguments());
-        let options = options.filter(|option| !option.is_hide_set());
-        let mut names: Vec<_> =
-            options.filter_map(Arg::get_long).map(|name| format!("--{name}")).collect();
-        names.push("--help".to_owned());
-        return Completion::Words(names);
+        return Completion::Words(option_names(command, root));
     }
 
     let subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
@@ -84,6 +79,13 @@ pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Com
     // The last positional argument absorbs any remaining words.
     let arg = command.get_positionals().nth(position).or_else(|| command.get_positionals().last());
     arg.map_or(Completion::Other, complete_value)
+}
+
+/// Returns the long names of a command's visible options, including the global ones.
+fn option_names(command: &Command, root: &Command) -> Vec<String> {
+    let options = command.get_arguments().chain(root.get_arguments());
+    let names = options.filter(|option| !option.is_hide_set()).filter_map(Arg::get_long);
+    names.chain(["help"]).map(|name| format!("--{name}")).collect()
 }
 
 fn find_option<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<&'a Arg> {

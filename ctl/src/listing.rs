@@ -203,11 +203,8 @@ impl Listing {
     fn render_row(&self, template: &FormatTemplate, row: &Row) -> Result<String, FormatError> {
         let mut pairs: Vec<_> = self.columns.iter().zip(&row.cells).collect();
         pairs.sort_by_key(|(column, _)| column.field);
-        let fields: Map<String, Value> = pairs
-            .into_iter()
-            .map(|(column, cell)| (column.field.to_owned(), cell.as_str().into()))
-            .collect();
-        template.render(&fields.into(), Some(&row.labels))
+        let fields = pairs.into_iter().map(|(column, cell)| (column.field, cell.as_str()));
+        template.render(&fields.collect::<Value>(), Some(&row.labels))
     }
 }
 

@@ -62,10 +62,8 @@ pub(crate) enum CertArgError {
 
 impl CertGrantArgs {
     pub(crate) fn grants(self) -> Vec<CertificateGrant> {
-        self.certs
-            .into_iter()
-            .map(|grant| with_default_exec(grant, self.cert_exec.as_deref()))
-            .collect()
+        let exec = self.cert_exec.as_deref();
+        self.certs.into_iter().map(|grant| with_default_exec(grant, exec)).collect()
     }
 }
 

@@ -347,9 +347,8 @@ impl Wipe for v1::CreateSecretsRequest {
 impl Wipe for v1::RotateSecretsRequest {
     fn wipe(&mut self) {
         self.versions.iter_mut().for_each(|version| version.value.zeroize());
-        self.batch
-            .iter_mut()
-            .flat_map(|batch| &mut batch.created)
-            .for_each(|value| value.value.zeroize());
+        for created in self.batch.iter_mut().flat_map(|batch| &mut batch.created) {
+            created.value.zeroize();
+        }
     }
 }

@@ -306,22 +306,25 @@ async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
 /// Adds members to a group, or removes them.
 async fn update_group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let group = match command {
+    match command {
         GroupCommand::Add(args) => {
             client.update_group(&args.group, &args.members, &[]).await?;
-            args.group
+            out::line(&args.group)?;
+            Ok(point_out_unbound_group(&client, args.group.as_str()).await?)
         }
         GroupCommand::Rm(args) => {
             client.update_group(&args.group, &[], &args.members).await?;
-            return Ok(out::line(&args.group)?);
+            Ok(out::line(&args.group)?)
         }
-    };
-    out::line(&group)?;
+    }
+}
 
-    // A mistyped name silently creates a new group, so point out a group that has no bindings. The
-    // change has been made, so a failure to list them only costs this hint.
+/// Says if a group has no roles. A mistyped name silently creates a new group, and this helps the
+/// user to notice.
+async fn point_out_unbound_group(client: &Client, group: &str) -> io::Result<()> {
+    // The change has been made, so a failure to list the identities only costs this hint.
     let identities = client.identities().await.unwrap_or_default();
-    let stored = identities.iter().find(|identity| identity.name == group.as_str());
+    let stored = identities.iter().find(|identity| identity.name == group);
     if stored.is_some_and(|stored| stored.bindings.is_empty()) {
         out::line(format_args!(
             "This group has no roles yet. To grant one, run: coffer access grant {group} ROLE 'PREFIX-*'"

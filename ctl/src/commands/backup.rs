@@ -199,12 +199,10 @@ fn derivation_notice(passphrase: &[u8], is_terminal: bool) -> Option<&'static st
     shows_notice.then_some("Deriving the key from the passphrase; this takes a few seconds...")
 }
 
-fn restored_text(restored: &RestoreResult) -> String {
+fn restored_text(RestoreResult { header, node_id, recovery_epoch, .. }: &RestoreResult) -> String {
     format!(
-        "Cluster restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nNever restart the old managers, and never restore the same backup on two nodes.",
-        restored.node_id,
-        header_text(&restored.header),
-        restored.recovery_epoch,
+        "Cluster restored: current node ({node_id}) is now its only manager.\n\n{}\nThe recovery epoch is {recovery_epoch}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nNever restart the old managers, and never restore the same backup on two nodes.",
+        header_text(header)
     )
 }
 

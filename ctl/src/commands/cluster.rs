@@ -277,10 +277,8 @@ pub(super) fn parse_availability(word: String) -> Result<i32, ClusterError> {
 
 fn read_token() -> Result<String, Failure> {
     let mut token = String::new();
-    std::io::stdin()
-        .take(TOKEN_BYTES_MAX)
-        .read_to_string(&mut token)
-        .map_err(Failure::from_stdin_error)?;
+    let mut input = std::io::stdin().take(TOKEN_BYTES_MAX);
+    input.read_to_string(&mut token).map_err(Failure::from_stdin_error)?;
     if u64::try_from(token.len()).is_ok_and(|length| length == TOKEN_BYTES_MAX) {
         return Err(ClusterError::LongToken.into());
     }

@@ -93,10 +93,9 @@ fn merge_list(name: &str, base: &mut Vec<Value>, overrides: Vec<Value>) {
 pub(super) fn resolve_paths(document: &mut Value, dir: &Path) {
     let Some(parts) = document.as_object_mut() else { return };
     let services = parts.get_mut("services").and_then(Value::as_object_mut);
-    services
-        .into_iter()
-        .flat_map(Map::values_mut)
-        .for_each(|service| resolve_mount_paths(dir, service));
+    for service in services.into_iter().flat_map(Map::values_mut) {
+        resolve_mount_paths(dir, service);
+    }
     for (part, key) in [("secrets", "file"), ("configs", "file"), ("services", "env_file")] {
         let members = parts.get_mut(part).and_then(Value::as_object_mut);
         let values = members.into_iter().flat_map(Map::values_mut);
