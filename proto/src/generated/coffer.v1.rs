@@ -2123,9 +2123,8 @@ pub struct TimelineResponse {
 /// One certificate, or the first to expire of `count` certificates.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimelineEntry {
-    /// "authority", "node", "service", "acme", "issued" or "stored".
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
+    #[prost(enumeration = "TimelineKind", tag = "1")]
+    pub kind: i32,
     /// Empty if the overview has folded all healthy certificates of this kind into one entry.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
@@ -3548,6 +3547,47 @@ impl CertificateKind {
             "CERTIFICATE_KIND_WORKER" => Some(Self::Worker),
             "CERTIFICATE_KIND_MANAGER" => Some(Self::Manager),
             "CERTIFICATE_KIND_CROSS" => Some(Self::Cross),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TimelineKind {
+    Unspecified = 0,
+    Authority = 1,
+    Node = 2,
+    Service = 3,
+    Acme = 4,
+    Issued = 5,
+    Stored = 6,
+}
+impl TimelineKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TIMELINE_KIND_UNSPECIFIED",
+            Self::Authority => "TIMELINE_KIND_AUTHORITY",
+            Self::Node => "TIMELINE_KIND_NODE",
+            Self::Service => "TIMELINE_KIND_SERVICE",
+            Self::Acme => "TIMELINE_KIND_ACME",
+            Self::Issued => "TIMELINE_KIND_ISSUED",
+            Self::Stored => "TIMELINE_KIND_STORED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TIMELINE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "TIMELINE_KIND_AUTHORITY" => Some(Self::Authority),
+            "TIMELINE_KIND_NODE" => Some(Self::Node),
+            "TIMELINE_KIND_SERVICE" => Some(Self::Service),
+            "TIMELINE_KIND_ACME" => Some(Self::Acme),
+            "TIMELINE_KIND_ISSUED" => Some(Self::Issued),
+            "TIMELINE_KIND_STORED" => Some(Self::Stored),
             _ => None,
         }
     }
@@ -6573,9 +6613,9 @@ pub struct AuditRecord {
 pub struct AuditObject {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// The kind and name are empty if they are unknown or hidden from the reader.
-    #[prost(string, tag = "2")]
-    pub kind: ::prost::alloc::string::String,
+    /// The kind and name are unset if they are unknown or hidden from the reader.
+    #[prost(enumeration = "ObjectKind", tag = "2")]
+    pub kind: i32,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
     /// The version that was read, written or activated, or 0 if none applies.
@@ -7053,11 +7093,46 @@ pub struct CatalogCheck {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// One of "task", "ttl", "http" and "tcp".
-    #[prost(string, tag = "3")]
-    pub kind: ::prost::alloc::string::String,
+    #[prost(enumeration = "CheckKind", tag = "3")]
+    pub kind: i32,
     #[prost(enumeration = "CheckStatus", tag = "4")]
     pub status: i32,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CheckKind {
+    Unspecified = 0,
+    /// The state of a task, rather than a check that was registered.
+    Task = 1,
+    Ttl = 2,
+    Http = 3,
+    Tcp = 4,
+}
+impl CheckKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CHECK_KIND_UNSPECIFIED",
+            Self::Task => "CHECK_KIND_TASK",
+            Self::Ttl => "CHECK_KIND_TTL",
+            Self::Http => "CHECK_KIND_HTTP",
+            Self::Tcp => "CHECK_KIND_TCP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHECK_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "CHECK_KIND_TASK" => Some(Self::Task),
+            "CHECK_KIND_TTL" => Some(Self::Ttl),
+            "CHECK_KIND_HTTP" => Some(Self::Http),
+            "CHECK_KIND_TCP" => Some(Self::Tcp),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -2,6 +2,7 @@ words!(SessionKind { Other: "other", AccessToken: "access token", TokenLogin: "t
 words!(RoundStep { Unspecified: "", Idle: "idle", Waiting: "waiting", Testing: "testing", Canary: "canary", Halted: "halted" });
 words!(TokenStatus { Good: "good", Expired: "expired", UsedUp: "used up", Revoked: "revoked" });
 words!(CertificateKind { Unknown: "unknown", Root: "root", Worker: "worker", Manager: "manager", Cross: "cross" });
+words!(TimelineKind { Unspecified: "", Authority: "authority", Node: "node", Service: "service", Acme: "acme", Issued: "issued", Stored: "stored" });
 words!(NodeRole { Worker: "worker", Manager: "manager" });
 words!(NodeState { Unknown: "unknown", Down: "down", Ready: "ready", Disconnected: "disconnected" });
 words!(Availability { Active: "active", Pause: "pause", Drain: "drain" });
@@ -17,6 +18,7 @@ words!(TaskState { New: "new", Pending: "pending", Assigned: "assigned", Accepte
 words!(LogStream { Unknown: "unknown", Stdout: "stdout", Stderr: "stderr" });
 words!(AcmeKeyStatus { Unspecified: "", Open: "open", UsedUp: "used up", Expired: "expired", Closed: "closed", Suspended: "suspended", Revoked: "revoked" });
 words!(AcmeStatus { Unspecified: "", Valid: "valid", Ready: "ready", Invalid: "invalid", Deactivated: "deactivated" });
+words!(CheckKind { Unspecified: "", Task: "task", Ttl: "ttl", Http: "http", Tcp: "tcp" });
 words!(CheckStatus { Unspecified: "", Passing: "passing", Warning: "warning", Critical: "critical" });
 words!(KvMark { Unspecified: "", Delete: "delete", Undelete: "undelete", Destroy: "destroy" });
 words!(AccessRequestStatus { Unspecified: "", Open: "open", Approved: "approved", Denied: "denied", Withdrawn: "withdrawn" });

@@ -48,9 +48,29 @@ impl Health {
 pub struct Check {
     pub id: String,
     pub name: String,
-    /// One of `task`, `ttl`, `http` and `tcp`.
-    pub kind: &'static str,
+    pub kind: CheckKind,
     pub status: Health,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckKind {
+    /// The state of a task, rather than a check that was registered.
+    Task,
+    Ttl,
+    Http,
+    Tcp,
+}
+
+impl CheckKind {
+    /// Returns Consul's name for this kind of check.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Task => "task",
+            Self::Ttl => "ttl",
+            Self::Http => "http",
+            Self::Tcp => "tcp",
+        }
+    }
 }
 
 /// The machine that an instance belongs to.

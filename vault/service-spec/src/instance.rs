@@ -11,7 +11,7 @@ pub fn to_message(instance: &InstanceSpec) -> spec::InstanceSpec {
     let checks = instance.checks.iter().map(|check| spec::InstanceCheck {
         id: check.id.clone(),
         name: check.name.clone(),
-        kind: check.kind().to_owned(),
+        kind: check.kind().as_str().to_owned(),
         target: check.probe.as_ref().map_or_default(Probe::to_string),
         period_ms: check.period_ms,
         timeout_ms: check.timeout_ms,

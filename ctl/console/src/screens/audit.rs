@@ -148,7 +148,9 @@ impl History {
 
         // Objects of other kinds may have the same name.
         for v1::AuditRecord { objects, .. } in &mut records.rows {
-            objects.retain(|object| object.kind == kind && object.name.eq_ignore_ascii_case(name));
+            objects.retain(|object| {
+                object.kind().word() == kind && object.name.eq_ignore_ascii_case(name)
+            });
         }
         records.rows.retain(|record| !record.objects.is_empty());
         records.rows.truncate(HISTORY_SIZE.into());

@@ -98,7 +98,7 @@ impl CertificateRow {
         };
 
         // An entry without a name stands for several certificates of one kind.
-        let noun = format!("{} certificate", entry.kind.replace("acme", "ACME"));
+        let noun = format!("{} certificate", entry.kind().word().replace("acme", "ACME"));
         let name =
             if entry.name.is_empty() { count(entry.count, &noun) } else { entry.name.clone() };
         let timestamp = Timestamp::from_nanos(expiry.unsigned_abs()).to_second();
@@ -148,7 +148,7 @@ fn requester(entry: &TimelineEntry) -> (&str, &str) {
 
 fn link(entry: &TimelineEntry) -> Option<String> {
     match requester(entry) {
-        ("", _) => Some(url("certificates", &[("show", &entry.kind)])),
+        ("", _) => Some(url("certificates", &[("show", entry.kind().word())])),
         (kind @ ("service" | "volume" | "secret" | "config"), name) => {
             Some(url(kind, &[("name", name)]))
         }

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     fn object(id: &str, name: &str) -> AuditObject {
-        AuditObject { id: id.into(), kind: String::new(), name: name.into(), version: 0 }
+        AuditObject { id: id.into(), name: name.into(), ..AuditObject::default() }
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use super::Health;
 use super::listing::json_bytes;
+use super::{CheckKind, Health};
 use crate::labels::Labels;
 use crate::name::ServiceName;
 
@@ -130,12 +130,11 @@ impl InstanceSpec {
 }
 
 impl CheckSpec {
-    /// Returns Consul's name for the type of check.
-    pub fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> CheckKind {
         match self.probe {
-            None => "ttl",
-            Some(Probe { path: None, .. }) => "tcp",
-            Some(Probe { path: Some(_), .. }) => "http",
+            None => CheckKind::Ttl,
+            Some(Probe { path: None, .. }) => CheckKind::Tcp,
+            Some(Probe { path: Some(_), .. }) => CheckKind::Http,
         }
     }
 }

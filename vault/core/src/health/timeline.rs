@@ -8,7 +8,7 @@ use coffer_pki::workload::Serial;
 use super::{ManagerFacts, StoredCertificate};
 use crate::access::{Kind, Permissions, Verb};
 use crate::limits::ROOT_WARN_SECS;
-use crate::service::Service;
+use crate::service::{Keyword, Service};
 use crate::state::State;
 use crate::workload::limits::SIGNER_WARN_SECS;
 use crate::workload::{Record, Requester};
@@ -18,13 +18,34 @@ const ISSUED_MAX: usize = 10_000;
 /// Automatically renewed entries of one kind are collapsed into one if there are more than this.
 const UNFOLDED_MAX: usize = 3;
 
-/// The kinds of entries.
-pub const KINDS: [&str; 6] = ["authority", "node", "service", "acme", "issued", "stored"];
+/// Where a certificate comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimelineKind {
+    Authority,
+    Node,
+    Service,
+    Acme,
+    /// Issued by hand, with `coffer cert issue`.
+    Issued,
+    /// Part of a secret or a config.
+    Stored,
+}
+
+impl Keyword for TimelineKind {
+    const ALL: &'static [(Self, &'static str)] = &[
+        (Self::Authority, "authority"),
+        (Self::Node, "node"),
+        (Self::Service, "service"),
+        (Self::Acme, "acme"),
+        (Self::Issued, "issued"),
+        (Self::Stored, "stored"),
+    ];
+}
 
 /// One certificate, or the first to expire of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimelineEntry {
-    pub kind: &'static str,
+    pub kind: TimelineKind,
     /// Empty if the entry stands for all healthy certificates of its kind.
     pub name: String,
     /// The object or identity that has the certificate, such as `secret web-tls`.
@@ -78,7 +99,7 @@ impl Timeline {
             let StoredCertificate { class, name, validity } = certificate;
             if permissions.may(Verb::See, *class, name) {
                 let needs_attention = now_secs > certificate.late_secs();
-                let basic = entry("stored", name, &certificate.object(), *validity);
+                let basic = entry(TimelineKind::Stored, name, &certificate.object(), *validity);
                 timeline.entries.push(TimelineEntry { needs_attention, ..basic });
             }
         }
@@ -90,7 +111,7 @@ impl Timeline {
     /// Folds the healthy certificates that renew themselves into one entry per kind. They are
     /// short-lived, and would otherwise come before all those that need manual renewal.
     pub fn fold(&mut self) {
-        for kind in ["node", "service", "acme"] {
+        for kind in [TimelineKind::Node, TimelineKind::Service, TimelineKind::Acme] {
             let is_routine = |entry: &TimelineEntry| entry.kind == kind && !entry.needs_attention;
             let routine = self.entries.iter().filter(|entry| is_routine(entry));
             if routine.clone().count() <= UNFOLDED_MAX {
@@ -113,7 +134,7 @@ impl Timeline {
         for (name, requester, pem) in roots.map(|pem| ("Cluster root", "cluster", pem)).chain(api) {
             let Some(validity) = Validity::from_first_certificate(pem.as_bytes()) else { continue };
             let needs_attention = self.remaining_secs(validity) < ROOT_WARN_SECS;
-            let root = entry("authority", name, requester, validity);
+            let root = entry(TimelineKind::Authority, name, requester, validity);
             self.entries.push(TimelineEntry { needs_attention, ..root });
         }
     }
@@ -129,7 +150,7 @@ impl Timeline {
             self.entries.push(TimelineEntry {
                 is_automatic: true,
                 needs_attention: self.now_secs > late_secs,
-                ..entry("node", &node.hostname, &format!("node {}", node.id), validity)
+                ..entry(TimelineKind::Node, &node.hostname, &format!("node {}", node.id), validity)
             });
         }
     }
@@ -148,7 +169,7 @@ impl Timeline {
             self.entries.push(TimelineEntry {
                 is_automatic: !ca.is_root() && state.workload().keys.contains_key(&ca.root),
                 needs_attention: self.remaining_secs(validity) < SIGNER_WARN_SECS,
-                ..entry("authority", &name, "workloads", validity)
+                ..entry(TimelineKind::Authority, &name, "workloads", validity)
             });
         }
     }
@@ -172,7 +193,7 @@ impl Timeline {
         let requester = format!("{} {}", service.spec.kind(), service.spec.name);
         for HeldCertificates { records, needs_attention } in by_target.into_values() {
             let Some(first_to_expire) = records.values().next() else { continue };
-            let entry = record_entry("service", first_to_expire, &requester);
+            let entry = record_entry(TimelineKind::Service, first_to_expire, &requester);
             self.entries.push(TimelineEntry { needs_attention, count: records.len(), ..entry });
         }
     }
@@ -204,7 +225,7 @@ impl Timeline {
             }
         }
 
-        for (kind, records) in [("acme", acme), ("issued", manual)] {
+        for (kind, records) in [(TimelineKind::Acme, acme), (TimelineKind::Issued, manual)] {
             self.entries.extend(records.into_values().map(|record| TimelineEntry {
                 needs_attention: record.is_overdue(self.now_secs),
                 ..record_entry(kind, record, &record.request.requester_name())
@@ -217,7 +238,7 @@ impl Timeline {
     }
 }
 
-fn entry(kind: &'static str, name: &str, requester: &str, validity: Validity) -> TimelineEntry {
+fn entry(kind: TimelineKind, name: &str, requester: &str, validity: Validity) -> TimelineEntry {
     TimelineEntry {
         kind,
         name: name.to_owned(),
@@ -229,7 +250,7 @@ fn entry(kind: &'static str, name: &str, requester: &str, validity: Validity) ->
     }
 }
 
-fn record_entry(kind: &'static str, record: &Record, requester: &str) -> TimelineEntry {
+fn record_entry(kind: TimelineKind, record: &Record, requester: &str) -> TimelineEntry {
     let name = record.request.names.first();
     let name = name.map_or_else(|| record.serial.to_string(), ToString::to_string);
     let validity =
@@ -245,11 +266,13 @@ mod tests {
     #[test]
     fn folding_keeps_certificates_that_need_attention() {
         let validity = Validity { not_before_secs: 0, not_after_secs: 9 };
-        let mut entries = vec![entry("node", "healthy", "", validity); 5];
-        entries
-            .push(TimelineEntry { needs_attention: true, ..entry("node", "late", "", validity) });
-        entries.extend(vec![entry("stored", "tls", "", validity); 4]);
-        entries.push(entry("service", "web", "", validity));
+        let mut entries = vec![entry(TimelineKind::Node, "healthy", "", validity); 5];
+        entries.push(TimelineEntry {
+            needs_attention: true,
+            ..entry(TimelineKind::Node, "late", "", validity)
+        });
+        entries.extend(vec![entry(TimelineKind::Stored, "tls", "", validity); 4]);
+        entries.push(entry(TimelineKind::Service, "web", "", validity));
         let mut timeline = Timeline { now_secs: 1, entries, is_truncated: false };
         timeline.fold();
         let labels = timeline.entries.iter().map(|entry| format!("{}{}", entry.name, entry.count));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::{Stamp, State};
 use crate::access::{Kind, Permissions, Verb};
 use crate::catalog::registration::Registration;
-use crate::catalog::{CatalogNode, Check, Health, Instance, labels, listing};
+use crate::catalog::{CatalogNode, Check, CheckKind, Health, Instance, labels, listing};
 use crate::id::NodeId;
 use crate::labels::Labels;
 use crate::name::Folded;
@@ -140,8 +140,12 @@ impl State {
             let Endpoint { node, port, status } = self.endpoint(task)?;
             let name = service.spec.name.as_str();
             let id = format!("service:{}", task.id);
-            let check =
-                Check { id, name: format!("Task {}", task.name(name)), kind: "task", status };
+            let check = Check {
+                id,
+                name: format!("Task {}", task.name(name)),
+                kind: CheckKind::Task,
+                status,
+            };
             Some(Instance {
                 id: task.id.to_string(),
                 service: name.to_owned(),

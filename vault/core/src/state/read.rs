@@ -13,6 +13,7 @@ use crate::node::Node;
 use crate::number::saturate;
 use crate::secret::{Class, Secret};
 use crate::service::Service;
+use crate::state::command::ObjectKind;
 use crate::state::command::outcome_cache::OutcomeCache;
 use crate::state::table::Table;
 use crate::time::Timestamp;
@@ -141,14 +142,19 @@ impl State {
     }
 
     /// Returns the kind and the name of a secret, config, service, volume or node.
-    pub fn describe_object(&self, id: ObjectId) -> Option<(&'static str, String)> {
-        (self.secrets().get(id).map(|secret| ("secret", secret.name.to_string())))
-            .or_else(|| self.configs().get(id).map(|config| ("config", config.name.to_string())))
-            .or_else(|| {
-                let spec = &self.services().get(id)?.spec;
-                Some((if spec.is_volume() { "volume" } else { "service" }, spec.name.to_string()))
-            })
-            .or_else(|| self.node(NodeId::from(id)).map(|node| ("node", node.hostname.clone())))
+    pub fn describe_object(&self, id: ObjectId) -> Option<(ObjectKind, String)> {
+        if let Some(secret) = self.secrets().get(id) {
+            return Some((ObjectKind::Secret, secret.name.to_string()));
+        }
+        if let Some(config) = self.configs().get(id) {
+            return Some((ObjectKind::Config, config.name.to_string()));
+        }
+        if let Some(service) = self.services().get(id) {
+            let spec = &service.spec;
+            let kind = if spec.is_volume() { ObjectKind::Volume } else { ObjectKind::Service };
+            return Some((kind, spec.name.to_string()));
+        }
+        Some((ObjectKind::Node, self.node(NodeId::from(id))?.hostname.clone()))
     }
 
     /// Returns all sealed values other than secrets and configs, with their locations and contexts.

@@ -2,8 +2,9 @@
 
 use coffer_core::access::Verdict;
 use coffer_core::acme::KeyStatus;
-use coffer_core::catalog::Health;
+use coffer_core::catalog::{CheckKind, Health};
 use coffer_core::exposure::{ItemKind, ItemState};
+use coffer_core::health::timeline::TimelineKind;
 use coffer_core::node::{Availability, Role};
 use coffer_core::secret::Class;
 use coffer_core::secret::canary::CanaryResult;
@@ -40,6 +41,7 @@ to_wire! {
     CanaryResult => CanaryState { Passed, Untested, Failed, Aborted }
     CertificateStatus => CertStatus { Valid, Overdue, Replaced, Revoked, Expired, Untrusted }
     ChangeState => ChangeState { Done, Stale, Unconfirmed, Waiting, Blocked, Failed }
+    CheckKind => CheckKind { Task, Ttl, Http, Tcp }
     Class => ObjectKind { Secret, Config }
     CopyState => VolumeState { Failed, Retained, Down, Updating, Removing, Ready }
     CreationKind => CreationKind { Workload, Credential, JoinToken }
@@ -59,6 +61,7 @@ to_wire! {
     Phase => RootPhase { Prepared, Trusting, Reissuing, Retiring, Withdrawing }
     Role => NodeRole { Worker, Manager }
     RoundStep => RoundStep { Idle, Waiting, Testing, Canary, Halted }
+    TimelineKind => TimelineKind { Authority, Node, Service, Acme, Issued, Stored }
     Verdict => AccessRequestStatus { Approved, Denied, Withdrawn }
 }
 

@@ -144,7 +144,8 @@ fn encode_objects(record: &Record) -> Vec<v1::AuditObject> {
     let mut objects = Vec::new();
     for (id, version) in record.touched.iter().zip(versions) {
         let removed = record.removed.iter().find(|object| object.id == *id);
-        let kind = removed.map_or_default(|object| object.kind.to_string());
+        let kind = removed.and_then(|object| v1::ObjectKind::from_word(&object.kind.to_string()));
+        let kind = kind.unwrap_or_default().into();
         let name = removed.map_or_default(|object| object.name.clone());
         objects.push(v1::AuditObject { id: id.to_string(), kind, name, version });
     }

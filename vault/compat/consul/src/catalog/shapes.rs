@@ -82,7 +82,7 @@ pub(super) fn checks(instance: &CatalogInstance) -> impl Iterator<Item = Value> 
             "ServiceID": instance.id,
             "ServiceName": instance.service,
             "ServiceTags": instance.tags,
-            "Type": check.kind,
+            "Type": check.kind().word(),
         })
     })
 }

@@ -125,7 +125,7 @@ fn encode_instance(instance: Instance) -> v1::CatalogInstance {
     let checks = instance.checks.into_iter().map(|check| v1::CatalogCheck {
         id: check.id,
         name: check.name,
-        kind: check.kind.to_owned(),
+        kind: check.kind.to_wire(),
         status: check.status.to_wire(),
     });
     v1::CatalogInstance {

@@ -9,10 +9,11 @@ use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::name::Folded;
 use coffer_core::state::State;
-use coffer_proto::v1;
+use coffer_proto::v1::{self, ObjectKind};
 
 use super::merge::{Merge, Source};
 use super::nodes::{AuditFetcher, AuditNode};
+use crate::api::enums::ToWire as _;
 
 /// The number of removed objects whose names are cached per query.
 const CACHED_NAMES_MAX: usize = 4_096;
@@ -32,13 +33,20 @@ pub(super) fn permissions(nodes: &AuditFetcher, state: &State) -> Permissions {
 }
 
 fn may_see(permissions: &Permissions, object: &v1::AuditObject) -> bool {
-    let kind = if object.kind == "volume" { Ok(Kind::Service) } else { Kind::parse(&object.kind) };
-    kind.is_ok_and(|kind| permissions.may(Verb::See, kind, &object.name))
+    let kind = match object.kind() {
+        ObjectKind::Secret => Kind::Secret,
+        ObjectKind::Config => Kind::Config,
+        ObjectKind::Service | ObjectKind::Volume => Kind::Service,
+        ObjectKind::Node => Kind::Node,
+        // The log names no objects of these kinds.
+        ObjectKind::Unspecified | ObjectKind::Swarm | ObjectKind::Token => return false,
+    };
+    permissions.may(Verb::See, kind, &object.name)
 }
 
 fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
     let (kind, name) = state.describe_object(ObjectId::parse(text).ok()?)?;
-    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name, version: 0 })
+    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_wire(), name, version: 0 })
 }
 
 impl NameResolver {
@@ -81,7 +89,7 @@ impl NameResolver {
                 object.name = resolved.name;
             }
             if !may_see(&permissions, object) {
-                object.kind.clear();
+                object.set_kind(ObjectKind::Unspecified);
                 object.name.clear();
             }
         }

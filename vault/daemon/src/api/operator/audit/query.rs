@@ -317,7 +317,9 @@ async fn parse_filter(
     if request.logs.iter().any(|log| log == OPENS) {
         for subject in &request.who {
             let mut readers = names.find(nodes, subject).await;
-            readers.retain(|object| matches!(object.kind.as_str(), "service" | "volume"));
+            readers.retain(|object| {
+                matches!(object.kind(), v1::ObjectKind::Service | v1::ObjectKind::Volume)
+            });
             filter.who.extend(readers.into_iter().map(|reader| reader.id));
         }
     }

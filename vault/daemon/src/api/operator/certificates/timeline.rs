@@ -1,13 +1,16 @@
 //! Pages of the certificate timeline.
 
 use coffer_core::access::{Kind, Permissions, Verb};
-use coffer_core::health::timeline::{KINDS, Timeline, TimelineEntry};
+use coffer_core::health::timeline::{Timeline, TimelineEntry, TimelineKind};
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::number::saturate;
+use coffer_core::service::Keyword as _;
 use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_proto::v1;
 use tonic::Status;
+
+use crate::api::enums::ToWire as _;
 
 /// The views other than those of a single kind of certificate.
 const ALL: &str = "";
@@ -20,9 +23,11 @@ pub(super) fn page(
     permissions: &Permissions,
     request: &v1::TimelineRequest,
 ) -> Result<v1::TimelineResponse, Status> {
-    let views = KINDS.into_iter().chain([ATTENTION, ALL]);
+    let kind_views: Vec<_> = TimelineKind::ALL.iter().map(|(_, word)| *word).collect();
+    let views = kind_views.iter().copied().chain([ATTENTION, ALL]);
     if !views.clone().any(|view| view == request.show) {
-        let text = format!("expected {ATTENTION}, or one of these kinds: {}", KINDS.join(", "));
+        let text =
+            format!("expected {ATTENTION}, or one of these kinds: {}", kind_views.join(", "));
         return Err(Status::invalid_argument(text));
     }
 
@@ -57,13 +62,13 @@ fn select<'a>(timeline: &'a Timeline, view: &'a str) -> impl Iterator<Item = &'a
     timeline.entries.iter().filter(move |entry| match view {
         ALL => true,
         ATTENTION => entry.needs_attention,
-        kind => entry.kind == kind,
+        kind => entry.kind.word() == kind,
     })
 }
 
 fn message(entry: &TimelineEntry) -> v1::TimelineEntry {
     v1::TimelineEntry {
-        kind: entry.kind.to_owned(),
+        kind: entry.kind.to_wire(),
         name: entry.name.clone(),
         requester: entry.requester.clone(),
         start_secs: entry.validity.not_before_secs,

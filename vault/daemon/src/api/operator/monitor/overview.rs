@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coffer_core::access::{Kind, Permissions, Verb};
-use coffer_core::health::timeline::Timeline;
+use coffer_core::health::timeline::{Timeline, TimelineKind};
 use coffer_core::name::Folded;
 use coffer_core::node::{NodeStatus, Role};
 use coffer_core::number::saturate;
@@ -207,13 +207,14 @@ impl IssuedCertificates {
         self.0.take_if(|(cached_at, _)| cached_at.elapsed() >= CERTIFICATES_INTERVAL);
         let (_, expiries) = self.0.get_or_insert_with(|| {
             let entries = Timeline::of(state, permissions, &[], now.secs()).entries.into_iter();
-            let issued =
-                entries.filter(|entry| entry.kind == "issued").map(|entry| v1::UpcomingExpiry {
+            let issued = entries.filter(|entry| entry.kind == TimelineKind::Issued).map(|entry| {
+                v1::UpcomingExpiry {
                     kind: ExpiryKind::Cert.into(),
                     name: entry.name,
                     at: nanos(Timestamp::from_secs(entry.validity.not_after_secs)),
                     is_certificate: true,
-                });
+                }
+            });
             (Instant::now(), issued.take(ENTRIES_MAX).collect())
         });
         expiries
