@@ -272,6 +272,9 @@ impl Trial<'_> {
     fn task_failed(&self, service: &Service, task: &Task, error: &str) -> Verdict {
         let service = service.spec.name.to_string();
         let node = self.state.node_name(task.node);
+
+        // Like Docker's, a task's errors begin with "task: ", which would read badly here.
+        let error = error.strip_prefix("task: ").unwrap_or(error);
         let reason = format!("task {} on {node} failed: {error}", task.name(&service));
         Verdict::Failed(Failure { service, reason })
     }
