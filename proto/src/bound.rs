@@ -139,9 +139,9 @@ impl MemoryBudget {
 
     /// Charges for everything that decoding the fields in `rest` would allocate.
     fn charge_message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), BudgetError> {
-        // A bit set of the maps that already have an entry, indexed by field position. In a map
-        // beyond the set, every entry is charged like a first one.
-        let mut started_maps = 0_u64;
+        // A map's first entry costs more than later ones, so track which fields have occurred, with
+        // one bit for each of the first 64. Any later field always counts as a first occurrence.
+        let mut seen_fields = 0_u64;
         while !rest.is_empty() {
             // A key holds the field number above a three-bit wire type.
             let key = read_varint(&mut rest)?;
@@ -151,17 +151,18 @@ impl MemoryBudget {
 
             match key & 7 {
                 VARINT => _ = read_varint(&mut rest)?,
-                FIXED_64 => drop(take_bytes(&mut rest, 8)?),
-                FIXED_32 => drop(take_bytes(&mut rest, 4)?),
+                FIXED_64 => _ = take_bytes(&mut rest, 8)?,
+                FIXED_32 => _ = take_bytes(&mut rest, 4)?,
                 LENGTH_DELIMITED => {
                     let length = read_varint(&mut rest)?;
                     let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
                     let bytes = take_bytes(&mut rest, length)?;
 
+                    // The shape lists only the fields that allocate.
                     let Some((index, kind)) = index.zip(kind) else { continue };
                     let bit = if index < 64 { 1 << index } else { 0 };
-                    let is_first = started_maps & bit == 0;
-                    started_maps |= bit;
+                    let is_first = seen_fields & bit == 0;
+                    seen_fields |= bit;
                     self.charge_field(kind, is_first, bytes)?;
                     continue;
                 }
@@ -179,7 +180,8 @@ impl MemoryBudget {
         Ok(())
     }
 
-    /// Charges for a length-delimited field. `is_first` says that it has not occurred before.
+    /// Charges for a length-delimited field. `is_first` is set for its first occurrence in a
+    /// message, which affects only the cost of a map entry.
     fn charge_field(
         &mut self,
         kind: Kind,
@@ -204,8 +206,9 @@ impl MemoryBudget {
             }
             Kind::Numbers => {
                 // Packed varints grow to eight bytes each. Fixed-width numbers keep their size.
-                let varints = bytes.iter().filter(|byte| **byte < 0x80).count();
-                let decoded_bytes = size_of::<u64>().saturating_mul(varints).max(bytes.len());
+                // Only the last byte of a varint has its high bit clear.
+                let varint_count = bytes.iter().filter(|byte| **byte < 0x80).count();
+                let decoded_bytes = size_of::<u64>().saturating_mul(varint_count).max(bytes.len());
                 self.charge(LIST_CAPACITY * decoded_bytes)
             }
         }

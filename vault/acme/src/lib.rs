@@ -50,6 +50,7 @@ pub async fn serve(calls: GrpcService, origin: Option<String>, request: Request)
 }
 
 /// Serves the resources that need no signature, and passes every other POST to the manager.
+/// `base` is the URL of `/acme` as the client sees it.
 #[expect(clippy::result_large_err, reason = "a response is as large as a problem")]
 async fn route(
     client: &mut AcmeClient<GrpcService>,
@@ -63,11 +64,11 @@ async fn route(
 
     let is_get = matches!(method, Method::GET | Method::HEAD);
     // The directory and nonces must also be available by POST-as-GET (RFC 8555, section 6.3).
-    let is_read = is_get || method == Method::POST;
+    let is_get_or_post = is_get || method == Method::POST;
 
     match path.split_once('/').unwrap_or((path, "")) {
-        ("directory", "") if is_read => Ok(resource::directory(base)),
-        ("new-nonce", "") if is_read => {
+        ("directory", "") if is_get_or_post => Ok(resource::directory(base)),
+        ("new-nonce", "") if is_get_or_post => {
             let nonce = client.nonce(v1::AcmeNonceRequest {}).await?.into_inner().nonce;
             // RFC 8555, section 7.2, prescribes these statuses.
             let status =

@@ -53,10 +53,10 @@ impl From<Status> for Problem {
     fn from(error: Status) -> Self {
         // Only the ACME service attaches a problem. Other errors are classified by their code.
         let details = v1::AcmeProblem::decode(error.details()).unwrap_or_default();
+        let has_problem = !details.kind.is_empty();
+        let attached_status = u16::try_from(details.http_status).unwrap_or(500);
         let (kind, status) = match error.code() {
-            _ if !details.kind.is_empty() => {
-                (details.kind.as_str(), details.http_status.try_into().unwrap_or(500))
-            }
+            _ if has_problem => (details.kind.as_str(), attached_status),
             Code::InvalidArgument | Code::OutOfRange => ("malformed", 400),
             Code::PermissionDenied => ("unauthorized", 403),
             Code::ResourceExhausted => ("rateLimited", 429),

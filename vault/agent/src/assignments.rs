@@ -63,6 +63,7 @@ impl AssignmentStream {
         let mut tasks = Vec::new();
         let mut values = Vec::new();
         for change in message.changes {
+            // A change either adds or updates an item, or removes it.
             let is_present = change.action() == AssignmentAction::Update;
             match change.assignment.unwrap_or_default().item.ok_or_else(parse_error)? {
                 Item::Task(task) => {
@@ -82,6 +83,8 @@ fn parse_error() -> Status {
     Status::internal("cannot parse the task assignments from the manager")
 }
 
+/// Decodes a task's assignment. Its `spec` is `None` if the manager sent none, or if this version
+/// cannot decode it.
 fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
     // The spec of a volume without files has no bytes.
     let has_spec = !task.coffer_spec.is_empty() || task.coffer_volume.is_some();
@@ -91,13 +94,13 @@ fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
 
     // Versions start at 1, so 0 stands for a grant that has none.
     let versions = task.coffer_versions.iter().map(|&number| (number > 0).then_some(number));
-    let reached = task.status.as_ref().map_or(0, |status| status.state);
+    let reached_number = task.status.as_ref().map_or(0, |status| status.state);
 
     Ok(Assignment {
         spec: spec.map(Arc::new),
         facts: decode_metadata(task).map(Arc::new),
         desired: TaskState::from_number(task.desired_state).ok_or_else(parse_error)?,
-        reached: TaskState::from_number(reached).ok_or_else(parse_error)?,
+        reached: TaskState::from_number(reached_number).ok_or_else(parse_error)?,
         versions: versions.collect(),
         volume: task.coffer_volume.clone().map(|volume| VolumeAssignment {
             roots: volume.roots,
@@ -185,13 +188,14 @@ impl Reporter {
     }
 }
 
+/// Converts a task's report to Swarm's status update, with the held versions as an extension.
 fn encode_update(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let status = &report.status;
     let held_versions = report.held.iter().flatten();
     let container = status.container.as_ref();
 
-    // A container status always includes an exit code. Omit it for a task that stopped without one,
-    // which would otherwise look like a success.
+    // A container status cannot leave out the exit code, and 0 would look like a success. So a task
+    // that ended without an exit code gets no container status.
     let has_live_container = container.is_some() && !status.state.has_ended();
     let has_container_status = status.exit_code.is_some() || has_live_container;
 

@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// Returns a future that copies the task's streams until the client has left, or until
-    /// `cutoff`.
+    /// `cutoff`, and then stops the task. `grace` is how long the task may take to stop.
     pub(super) fn serve<C: Future<Output = ()>>(
         self,
         running: &mut RunningTask,
@@ -172,13 +172,13 @@ impl Client {
 
         async move {
             // The last chunk of input is empty, and needs no place in the window.
-            let (chunks, queued) = mpsc::channel(ATTACH_WINDOW + 1);
+            let (stdin_sender, chunks) = mpsc::channel(ATTACH_WINDOW + 1);
 
-            // The task goes on after its input has ended. After its exit code has been sent, wait
-            // for the client to leave.
+            // The end of stdin does not end the session, so that branch never completes. The output
+            // branch matches only a failure: once the exit code is sent, the client leaves first.
             tokio::select! {
-                _ = flow.handle_input(self.input, chunks, &stop, grace) => {}
-                () = flow.write_stdin(queued, stdin.as_mut()).then(|_| std::future::pending()) => {}
+                _ = flow.handle_input(self.input, stdin_sender, &stop, grace) => {}
+                () = flow.write_stdin(chunks, stdin.as_mut()).then(|_| std::future::pending()) => {}
                 None = flow.send_output(pipes, exit) => {}
                 () = cutoff => {}
             }

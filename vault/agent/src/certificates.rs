@@ -97,7 +97,8 @@ impl CertificateSet {
         str::from_utf8(self.roots.expose()).expect("the roots were copied from a string")
     }
 
-    /// Builds the four files. A certificate has no object ID, so the files use their service's.
+    /// Builds the files of the grant's directory. `both.pem` contains the key, so it gets the key's
+    /// mode. A certificate has no object ID, so the files use their service's.
     pub(crate) fn files(
         &self,
         grant: &CertificateGrant,

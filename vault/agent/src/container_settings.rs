@@ -50,6 +50,7 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         ulimits,
         is_read_only,
         init,
+        // This becomes `ContainerSpec::uses_image_test`.
         has_no_health_check: _,
         oom_score_adj,
         log,
@@ -99,7 +100,8 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         host_config.insert("LogConfig".to_owned(), log_config);
     }
 
-    let exposed = ports.iter().map(|port| (port_key(*port), json!({}))).collect::<Map<_, _>>();
+    // The engine expects a set of ports, written as an object with empty values.
+    let exposed: Map<_, _> = ports.iter().map(|port| (port_key(*port), json!({}))).collect();
     let mut settings = json!({"HostConfig": host_config, "ExposedPorts": exposed});
     if *has_tty {
         settings["Tty"] = true.into();

@@ -411,9 +411,11 @@ impl Drop for DeliveredDirectory {
             return;
         }
 
+        // `task_opens` tracks which versions the task has opened, and `opens` audits its opens.
         if let Some((_, id)) = self.system() {
             self.context.task_opens.forget(id);
         }
+
         match &mut self.backend {
             FileBackend::Memory(files) => files.truncate_all(),
             FileBackend::Shared(system, id) => {

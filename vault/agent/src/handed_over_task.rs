@@ -149,6 +149,7 @@ impl SavedTaskRecord {
         let TaskVersions {
             seen,
             changed_at,
+            // This is not saved, so the next daemon starts with `None`.
             ignored_index: _,
             opens,
             files,
@@ -172,6 +173,7 @@ impl SavedTaskRecord {
             hostname: self.node.hostname.clone(),
             secrets: Some(self.secrets.to_message()),
             configs: self.configs.map(SavedBackend::to_message),
+            // Despite its name, this field holds the versions that the next daemon must serve.
             // Versions start at 1, so 0 stands for none.
             desired: files.iter().map(|file| file.current.unwrap_or(0)).collect(),
             // Either every file has a previous version or none does.
@@ -199,6 +201,7 @@ impl SavedTaskRecord {
         let message: wire::TaskRecord = message::decode(encoded)?;
 
         // The raw values come first in `contents`, followed by the keys of the certificates.
+        // `decode_value` and `decode_certificate` each take their bytes off the front.
         let mut values = BTreeMap::new();
         for description in &message.values {
             let (key, value) = decode_value(description, &mut contents)?;
@@ -208,7 +211,8 @@ impl SavedTaskRecord {
         let spec = decode_task(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
         let mut files = Vec::new();
         for (index, grant) in spec.grants.iter().enumerate() {
-            // Versions start at 1, so 0 stands for none.
+            // The record has only the current version, which is also the desired one until the next
+            // assignment arrives. Versions start at 1, so 0 stands for none.
             let current = message.desired.get(index).copied().filter(|number| *number > 0);
             let previous = message.previous.get(index).copied().filter(|number| *number > 0);
             files.push(FileVersions { grant: grant.clone(), desired: current, current, previous });

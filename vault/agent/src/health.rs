@@ -57,6 +57,7 @@ pub(super) fn watch(
 }
 
 /// Runs checks until the task exits, the receiver is dropped, or the task is found unhealthy.
+/// `was_healthy` is set for an adopted task that the previous daemon had found healthy.
 async fn run_checks(
     health: Health,
     mut prober: Prober,
@@ -95,8 +96,9 @@ async fn run_checks(
                 });
             }
             Verdict::Unhealthy => {
-                let failures = describe_failures(health.retries);
-                let reason = format!("task: unhealthy: {failures} {}", describe_outcome(outcome));
+                // For example, "task: unhealthy: its health check timed out".
+                let subject = describe_failures(health.retries);
+                let reason = format!("task: unhealthy: {subject} {}", describe_outcome(outcome));
                 sender.send_replace(HealthState::Unhealthy(reason));
                 return;
             }

@@ -124,8 +124,10 @@ async fn serve(
     inherited: Vec<HandedOverTask>,
     mut stop: watch::Receiver<bool>,
 ) {
-    // These two never return, and keep their state across role changes.
+    // Only a FUSE file system can record which files a task opens.
     let tasks_unaudited = setup.delivery.is_in_memory();
+
+    // These two futures never return, and keep their state across role changes.
     let mut volume_watcher =
         Box::pin(volumes::watch(setup.volumes.clone(), roles.clone(), tasks_unaudited));
     let mut certificate_reports = Box::pin(certificates.forward_reports());
@@ -148,6 +150,7 @@ async fn serve(
         is_first_role = false;
     }
 
+    // Stop the background reporting before the tasks are stopped.
     drop(certificate_reports);
     agent.open_reports.shutdown().await;
     agent.stop_all().await;
@@ -167,9 +170,9 @@ impl Agent {
         let mut containers = None;
         if let Some(engine) = setup.engine.clone() {
             containers::clear_staging_dirs(&setup.run_dir);
-            let ids = inherited_tasks.iter().map(|task| task.id);
-            containers =
-                Some(Containers::start(engine, node.node_id.clone(), setup.network_pool, ids));
+            let task_ids = inherited_tasks.iter().map(|task| task.id);
+            let node_id = node.node_id.clone();
+            containers = Some(Containers::start(engine, node_id, setup.network_pool, task_ids));
         }
 
         let mut open_reports = JoinSet::new();
@@ -202,6 +205,9 @@ impl Agent {
 
     /// Keeps the running tasks in line with the assignments from one role handle. Never returns. If
     /// there is no handle, tasks keep running with their current values.
+    ///
+    /// The daemon's first handle (`is_first_role`) is followed at once, before the cluster has
+    /// confirmed its assignments. A later handle is followed only after that confirmation.
     async fn follow_role(&mut self, role: Option<RoleHandle>, is_first_role: bool) {
         let Some(role) = role else { return std::future::pending().await };
         if !is_first_role {
@@ -222,6 +228,7 @@ impl Agent {
             drop(work);
 
             tokio::select! {
+                // A volume whose files are gone from this node has to be reconciled again.
                 () = volumes::wait_for_release(self.setup.volumes.as_deref()) => {}
                 () = &mut confirmation, if !self.is_confirmed => {
                     self.is_confirmed = true;

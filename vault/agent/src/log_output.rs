@@ -71,12 +71,14 @@ async fn publish(
     let rest = ReceiverStream::new(receiver).ready_chunks(LINES_WAITING_MAX).map(to_message);
     let publishing = client.publish_logs(first.chain(rest));
 
+    // The tasks are fixed, but whether any of them still runs is checked again in each round.
     let select_tasks = || TaskSelection {
         tasks: tasks.clone(),
         has_more: tasks.iter().any(|task| is_running(&works.borrow(), *task)),
     };
     let streaming = logs.stream_lines(range, select_tasks, sender);
 
+    // `streaming` fills the channel that `publishing` drains, so they have to run together.
     let (result, ()) = tokio::join!(publishing, streaming);
     if let Err(status) = result {
         tracing::debug!(error = status.message(), "cannot publish task logs");

@@ -131,7 +131,8 @@ type NextLine = ((u64, TaskId), Positions);
 
 impl Logs {
     /// Sends the tasks' output, oldest first. When following, continues until the receiver is
-    /// dropped or no more output can arrive.
+    /// dropped or no more output can arrive. `select_tasks` is called before each round of reading,
+    /// because tasks may start or end in the meantime.
     pub async fn stream_lines(
         &self,
         range: Range,
@@ -147,11 +148,14 @@ impl Logs {
             // Do this before reading, so that any later output causes another round.
             changes.borrow_and_update();
             let TaskSelection { tasks, has_more } = select_tasks();
+
+            // Each task's next line is keyed by its time, which merges the tasks' output in order.
             let mut pending = BTreeMap::new();
             for task in tasks {
-                let latest = self.last(task, tail);
-                let start = cursors.insert(task, latest.end).unwrap_or(latest.start);
-                pending.extend(self.next(task, start..latest.end, range.since));
+                // A task's first round starts at its tail. Later rounds continue from its cursor.
+                let last_lines = self.last(task, tail);
+                let start = cursors.insert(task, last_lines.end).unwrap_or(last_lines.start);
+                pending.extend(self.next(task, start..last_lines.end, range.since));
             }
 
             let is_reader_gone = send_lines(self, pending, range.since, &lines).await.is_none();
@@ -162,6 +166,7 @@ impl Logs {
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 () = lines.closed() => return,
+                // Check regularly whether the tasks can still produce output.
                 () = sleep(POLL_INTERVAL) => {}
             }
         }

@@ -69,8 +69,10 @@ impl FileSet<'_> {
         Some(HeldVersion { object, version: file.version.try_into().ok()?, is_standby })
     }
 
-    /// Describes a file. A certificate's key and roots are not tracked, because a client that reads
-    /// only the roots does not need a renewal.
+    /// Works out which versions a program holds once it has opened `file`.
+    ///
+    /// Returns `None` for a certificate that cannot be parsed, and for a certificate's key and
+    /// roots. A client that reads only the roots, for example, does not need a renewal.
     pub(crate) fn track(&self, file: &File) -> Option<TrackedFile> {
         // A certificate has no object ID, so its files use their service's.
         let is_certificate = self.service.is_some_and(|service| service.as_str() == file.object);
@@ -85,7 +87,8 @@ impl FileSet<'_> {
             key = file_key(&file.object, directory);
 
             let chain = self.find(&file.object, &format!("{directory}/cert.pem"))?;
-            let serial = Summary::from_pem(str::from_utf8(chain.content.expose()).ok()?)?.serial?;
+            let pem = str::from_utf8(chain.content.expose()).ok()?;
+            let serial = Summary::from_pem(pem)?.serial?;
             versions.insert(HeldVersion::of_certificate(directory, serial));
         } else {
             key = file_key(&file.object, file.name.as_str());

@@ -39,6 +39,9 @@ pub(super) enum ImageError {
 
 /// Checks that a task with this credential may run the image, pulling it if only the registry can
 /// tell.
+///
+/// `dir` has a subdirectory for each private image, named after the image's ID. The marker files in
+/// it say who may run the image. An image without a subdirectory is public.
 pub(super) async fn authorize(
     engine: &Engine,
     dir: &Path,
@@ -50,7 +53,8 @@ pub(super) async fn authorize(
         return Ok(());
     }
 
-    // A marker file records that the registry accepted this secret, or this name without one.
+    // A marker is named after the secret that the registry accepted. For a pull without a secret,
+    // it is named after a hash of the image's name.
     let name = format!("{repository}:{tag}");
     let marker = match credential {
         Some(credential) => credential.secret.to_string(),
@@ -61,6 +65,7 @@ pub(super) async fn authorize(
         return Ok(());
     }
 
+    // The image is missing or has no marker for this task, so let the registry decide.
     let header = credential.map_or("", |credential| &credential.header);
     let pull = async {
         engine.pull(repository, tag, header).await?;
@@ -83,5 +88,6 @@ pub(super) async fn authorize(
     }
     fs::create_dir_all(&image_dir)?;
     File::create(image_dir.join(marker))?;
+    // Flush the new subdirectory's name, or the image would look public after a crash.
     Ok(File::open(dir)?.sync_all()?)
 }

@@ -246,17 +246,19 @@ async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<
     while receiver.recv_many(&mut pending, TASK_CHANGES_MAX).await > 0 {
         let mut reports = Vec::new();
         let mut flushes = Vec::new();
-        let mut awaited_opens = None;
+        // One flush covers all opens on this node, so it serves every such request in the batch.
+        let mut opens_to_flush = None;
         for message in pending.drain(..) {
             match message {
                 QueueMessage::Report(report) => reports.push(report),
                 QueueMessage::Flush(done) => flushes.push(done),
-                QueueMessage::AfterOpens(opens) => awaited_opens = Some(opens),
+                QueueMessage::AfterOpens(opens) => opens_to_flush = Some(opens),
             }
         }
 
-        // The opens go first, or a version that a task has just opened would look unused.
-        while let Some(opens) = &awaited_opens
+        // The opens go first, or a version that a task has just opened would look unused. Retry
+        // until they are sent, unless the agent has stopped.
+        while let Some(opens) = &opens_to_flush
             && opens.flush(&mut roles).await == Flushed::Failed
             && !receiver.is_closed()
         {

@@ -236,7 +236,7 @@ impl Job {
         let mut health = self.watch_health(&running, &mut versions);
         self.save_state(&versions, &resources);
         self.report(&versions);
-        let outputs = self.copy_streams(&mut running, client, commands.clone());
+        let output_copied = self.copy_streams(&mut running, client, commands.clone());
 
         let mut supervision = Supervision {
             job: &self,
@@ -252,12 +252,14 @@ impl Job {
         let last_command = supervision.last_command;
 
         // Collect the last output and remove the files before anyone learns of the exit.
-        outputs.await;
+        output_copied.await;
         drop(renewals);
         drop(resources.delivered);
         self.setup.logs.end(self.task, self.setup.budget.finished_task_reserve());
 
         self.report_exit(&exit, last_command, versions.unhealthy);
+
+        // Only a task with descriptors was saved with the supervisor.
         if resources.task_fds.is_some() {
             self.forget_saved_state().await;
         }
@@ -340,6 +342,7 @@ impl Job {
 
         match result {
             Ok(Some(started)) => return Some(started),
+            // The task was stopped before it could start.
             Ok(None) => self.reports.report_ended(self.task, TaskState::Shutdown, "", None),
             Err(error) => self.report_failed_start(&error),
         }
@@ -376,7 +379,8 @@ impl Job {
             client = Some(connected.ok_or(RunError::NoClient)?);
         }
 
-        // The permit is taken after the wait for certificates, and outlasts the preparation.
+        // Take the start permit only once the certificates have arrived. It is declared outside the
+        // future so that it is still held while a command starts.
         let mut permit = None;
         let preparing = async {
             let work = self.fetch_certificates(work, versions, renewer, works.clone()).await?;
@@ -390,11 +394,12 @@ impl Job {
             prepared = preparing => prepared,
         };
 
-        // A command starts quickly, so it keeps the permit and is not interrupted.
         let starting = async {
             let started = self.start(prepared?, versions, works).await?;
             Ok(Some(StartedTask { client, ..started }))
         };
+
+        // A command starts quickly, so it keeps the permit and is not interrupted.
         if self.spec.image.is_none() {
             return starting.await;
         }
@@ -461,6 +466,7 @@ impl Job {
     }
 
     /// Saves the task's current state with the supervisor, so that the next daemon can adopt it.
+    /// Does nothing for a task that cannot outlive this daemon.
     pub(super) fn save_state(&self, versions: &TaskVersions, resources: &TaskResources) {
         let TaskResources { delivered, init_pid, task_fds: Some(task_fds) } = resources else {
             return;
@@ -490,7 +496,10 @@ impl Job {
         };
 
         if let Err(error) = record.save(&self.setup.supervisor, self.task, task_fds, delivered) {
-            tracing::warn!(task = %self.task, %error, "cannot save the task with the supervisor; it will stop when this daemon exits");
+            tracing::warn!(
+                task = %self.task, %error,
+                "cannot save the task with the supervisor; it will stop when this daemon exits"
+            );
             // Remove the previous record, or the next daemon would restore old secrets from it.
             handed_over_task::forget(&self.setup.supervisor, self.task);
         }
@@ -513,8 +522,8 @@ impl Supervision<'_> {
         let delivered = &self.resources.delivered;
         let mut save_opens_at = Instant::now();
         loop {
-            // A task that is stopping still gets new secrets, unless it was removed or the agent is
-            // ending. It gets no new certificates.
+            // Commands only escalate, from `Run` to `Kill`. After `Stop`, a task still gets new
+            // secrets but no new certificates. From `Revoke` on, it gets neither.
             let follows_secrets = self.last_command < TaskCommand::Revoke;
             let follows_certificates = self.last_command == TaskCommand::Run;
             let follows_health = self.versions.unhealthy.is_none();
@@ -522,6 +531,7 @@ impl Supervision<'_> {
 
             tokio::select! {
                 exit = running.wait() => return exit,
+                // Save new opens at most once per `SAVE_OPENS_EVERY`.
                 () = self.versions.opens.changed(save_opens_at) => {
                     self.job.save_state(self.versions, self.resources);
                     save_opens_at = Instant::now() + SAVE_OPENS_EVERY;

@@ -165,6 +165,7 @@ fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Stat
         Err(_) => return Err(parse_error()),
     };
 
+    // As in Swarm, the managers request a renewal by setting the certificate's state to `Rotate`.
     let issuance = node.certificate.unwrap_or_default().status.unwrap_or_default().state;
     let is_renewal_requested = issuance == i32::from(swarmkit::issuance_status::State::Rotate);
 

@@ -51,9 +51,10 @@ pub fn inherit(
         if entry.key == FILES {
             shared_entry = Some(entry);
         } else if entry.key.starts_with(WAITERS) {
-            let (numbers, _) = entry.note.as_chunks::<8>();
-            saved_waiters
-                .insert(entry.key, numbers.iter().copied().map(u64::from_le_bytes).collect());
+            // The note lists the blocked readers as little-endian 64-bit numbers.
+            let (chunks, _) = entry.note.as_chunks();
+            let waiters = chunks.iter().copied().map(u64::from_le_bytes).collect();
+            saved_waiters.insert(entry.key, waiters);
         } else {
             task_entries.push(entry);
         }
@@ -95,6 +96,7 @@ fn read_tasks(
     for entry in entries {
         let key = entry.key.clone();
         match SavedTask::read(entry) {
+            // An entry that is not a task reads as `None`, and is skipped.
             Ok(task) => tasks.extend(task),
             Err(error) => {
                 tracing::error!(key, %error, "cannot recover a task; stopping it");
@@ -145,26 +147,24 @@ fn resume_shared(
     let mut published = Vec::new();
     for (task, VisibleFiles { current, previous, namespace }) in tasks {
         if let SavedBackend::Shared(id) = task.record.secrets {
-            published.push(PublishedSubtree {
-                id,
-                files: current.secrets.clone(),
-                previous_files: previous.as_ref().map(|files| files.secrets.clone()),
-                namespace: namespace.clone(),
-            });
+            let files = current.secrets.clone();
+            let previous_files = previous.as_ref().map(|previous| previous.secrets.clone());
+            let namespace = namespace.clone();
+            published.push(PublishedSubtree { id, files, previous_files, namespace });
         }
+
         if let Some(SavedBackend::Shared(id)) = task.record.configs
             && let Some(configs) = &current.configs
         {
-            published.push(PublishedSubtree {
-                id,
-                files: configs.clone(),
-                previous_files: previous.as_ref().and_then(|files| files.configs.clone()),
-                namespace: namespace.clone(),
-            });
+            let files = configs.clone();
+            let previous_files = previous.as_ref().and_then(|previous| previous.configs.clone());
+            let namespace = namespace.clone();
+            published.push(PublishedSubtree { id, files, previous_files, namespace });
         }
     }
 
     let saved_system = saved_file_system(saved.files, capabilities, saved_waiters.get(WAITERS))?;
+    // Unlike a dedicated file system, the shared one has no exclusive owner.
     let system = FileSystem::resume(options(*key, None, context), saved_system, published)?;
     Ok(Arc::new(system))
 }
@@ -229,13 +229,13 @@ impl Restorer<'_> {
         let Self { shared, ref saved_waiters, context } = *self;
         let backend = match saved {
             SavedBackend::Shared(id) => {
-                // If the shared file system was aborted, the task's reads only return errors.
+                // Without the shared file system, the task could never read its files again.
                 let shared = shared.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
                 FileBackend::Shared(Arc::clone(shared), id)
             }
-            SavedBackend::Dedicated { owner, key, offered } => {
+            SavedBackend::Dedicated { owner, key, offered: capabilities } => {
                 let waiters = saved_waiters.get(&waiters_key(Some(owner)));
-                let saved_system = saved_file_system(fds, offered, waiters)?;
+                let saved_system = saved_file_system(fds, capabilities, waiters)?;
                 let namespace = namespace.clone();
                 let subtree = PublishedSubtree { id: owner.id, files, previous_files, namespace };
                 let options = options(key, Some(owner), context);

@@ -118,7 +118,8 @@ impl Job {
     }
 
     /// Atomically replaces the task's files after one of its secrets or configs was rotated.
-    /// Returns the signal to notify the task with.
+    /// Returns the signal to notify the task with, or `None` if it wants no signal or its files
+    /// have not changed.
     pub(super) async fn redeliver(
         &self,
         work: Arc<Work>,
@@ -141,7 +142,10 @@ impl Job {
         };
 
         if let Err(error) = self.switch_secrets(work, resources, versions).await {
-            tracing::error!(task = %self.task, error, "cannot update the task's secrets; keeping the current ones");
+            tracing::error!(
+                task = %self.task, error,
+                "cannot update the task's secrets; keeping the current ones"
+            );
             // The supervisor may already have the new versions, so put the current ones back.
             versions.drop_unused();
             self.save_state(versions, resources);

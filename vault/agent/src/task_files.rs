@@ -103,8 +103,8 @@ pub(super) fn build_files(
 ) -> Result<Files, RunError> {
     // Look up all values first, because a template may include any of the others.
     let mut granted_values = Vec::new();
-    let files = versions.files.iter().enumerate().filter(|(_, file)| file.grant.is_file());
-    for (position, file) in files {
+    let file_grants = versions.files.iter().enumerate().filter(|(_, file)| file.grant.is_file());
+    for (position, file) in file_grants {
         let grant = &file.grant;
         let key = file.key(select_version(file));
         let Some((key, value)) = key.and_then(|key| versions.values.get_key_value(&key)) else {

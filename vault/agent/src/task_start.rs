@@ -260,6 +260,8 @@ impl Job {
         Ok(prepared.start().await?)
     }
 
+    /// Describes the task's container. `options` are the image's options with their templates
+    /// rendered.
     fn container_spec(
         &self,
         image: &Image,
@@ -269,7 +271,8 @@ impl Job {
         hostname: Option<String>,
     ) -> ContainerSpec {
         let (repository, tag) = image.reference.parts();
-        // The root is also the default, for which the image's own directory applies.
+
+        // `/` is the spec's default, so it stands for the image's own working directory.
         let workdir = &self.spec.workdir;
         let workdir = if workdir.is_root() { None } else { Some(workdir.as_str().into()) };
 

@@ -153,6 +153,7 @@ impl Renderer<'_> {
         granted_values: &[GrantedValue<'_>],
     ) -> Result<RenderedValue, RenderError> {
         if !value.is_template {
+            // A plain value has no inputs, which a hash of 0 stands for.
             return Ok(RenderedValue {
                 value: value.clone(),
                 inputs_hash: 0,
@@ -160,14 +161,15 @@ impl Renderer<'_> {
             });
         }
 
-        // Each value that the template looks up counts as one of its inputs.
+        // Each value that the template looks up counts as one of its inputs. The hash covers their
+        // IDs and versions, not their contents.
         let mut created_at = value.created_at;
         let mut inputs = BTreeSet::new();
         let mut hasher = Context::new(&SHA256);
         let mut look_up = |lookup: TemplateLookup, name: &str| match lookup {
-            TemplateLookup::Value(class) => {
+            TemplateLookup::Value(input_class) => {
                 let granted = granted_values.iter().find(|GrantedValue { grant, .. }| {
-                    grant.class == class && grant.target.as_str() == name
+                    grant.class == input_class && grant.target.as_str() == name
                 })?;
                 inputs.insert(granted.position);
                 created_at = created_at.max(granted.value.created_at);
@@ -181,6 +183,8 @@ impl Renderer<'_> {
         let template = Template::parse_within(value.content.expose(), &self.work)?;
         // Intermediate buffers are wiped when they are freed.
         let rendered = template.render(&self.data()?, Some(&mut look_up), &self.work)?;
+
+        // The size limits are exclusive.
         let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         if rendered.len() >= end {
             return Err(RenderError::Long { class, end });

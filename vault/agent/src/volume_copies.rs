@@ -152,7 +152,8 @@ impl Agent {
         assignment: &Assignment,
         facts: &Arc<TaskMetadata>,
     ) -> LocalCopy {
-        // Continue from the files that this node already has, which may be the only copy.
+        // Continue from the files that this node already has, which may be the only copy. After a
+        // restore, they may belong to a lost volume with the same name.
         let volumes = self.setup.volumes.clone();
         let published = volumes.as_ref().and_then(|volumes| {
             volumes.source(facts).or_else(|| volumes.adopt(facts, assignment.volume.as_ref()?))
@@ -162,6 +163,7 @@ impl Agent {
         let updater = Updater {
             recipient: Recipient {
                 task,
+                // `update` takes the spec from each assignment.
                 spec: Arc::default(),
                 facts: Some(Arc::clone(facts)),
                 node: self.node.clone(),
@@ -207,11 +209,12 @@ impl Updater {
             let work = wait_for_assignment(&mut works, task, |_| true).await;
             let assignment = work.assignments[&task].clone();
 
+            let has_new_spec = |next: &Assignment| next.spec != assignment.spec;
             let error = tokio::select! {
                 biased;
                 result = Box::pin(self.update(work, &assignment)) => result.err(),
                 // Stop waiting for a certificate that may no longer be needed.
-                _ = wait_for_assignment(&mut works, task, |next| next.spec != assignment.spec) => continue,
+                _ = wait_for_assignment(&mut works, task, has_new_spec) => continue,
             };
 
             // A retry that fails in the same way is not reported again.
@@ -222,9 +225,10 @@ impl Updater {
             }
 
             // Keep renewing the certificates until there is a reason to update again.
+            let has_changed = |next: &Assignment| !next.is_unchanged_from(&assignment);
             loop {
                 tokio::select! {
-                    _ = wait_for_assignment(&mut works, task, |next| !next.is_unchanged_from(&assignment)) => break,
+                    _ = wait_for_assignment(&mut works, task, has_changed) => break,
                     () = sleep(RETRY_INTERVAL), if error.is_some() => break,
                     Some(update) = self.next_renewal() => self.switch_certificates(update),
                 }
@@ -265,7 +269,8 @@ impl Updater {
             self.publish(renumbered)?;
         }
 
-        // An outdated assignment must not replace files that may be the only copy.
+        // An outdated assignment must not replace files that may be the only copy. Keep serving
+        // those files, and keep their certificates renewed.
         if self.versions.is_ahead_of(assignment)
             && let Some(source) = self.published.clone()
         {
@@ -296,7 +301,7 @@ impl Updater {
         // Old files must not take the memory that a rollback needs, so they are charged last.
         self.pinned = None;
         let rendered = self.render(work, assignment, &volume).await;
-        let pinned_charge = self.charge_for_pinned_files().await;
+        let pinned_check = self.charge_for_pinned_files().await;
         let is_within_twice_limit = self.pinned_bytes() <= 2 * self.charge.pinned_limit();
 
         // Certificates are renewed even while a template is broken, so check `rendered` afterwards.
@@ -309,9 +314,10 @@ impl Updater {
         }
         source.add_index(&self.recipient.spec, self.published.as_ref())?;
 
-        // At the limit on old files, a volume takes only rollbacks. One that cannot be separated
-        // from other changes goes through as a whole, until the old files reach twice the limit.
-        if let Err(error) = pinned_charge
+        // Once the old files that holders keep open have reached their limit, only rollbacks are
+        // applied. The exception is a rollback that cannot be separated from other changes: then
+        // the whole update is applied, as long as the old files are within twice the limit.
+        if let Err(error) = pinned_check
             && let Some(published) = &mut self.published
             && !(is_within_twice_limit && published.has_mixed_rollback(&source))
         {
@@ -376,6 +382,8 @@ impl Updater {
         if !volume.roots.is_empty() {
             files.push(certificates::public_file(self.facts.service, ROOTS_FILE, &volume.roots)?);
         }
+
+        // Also charge for the one copy of each file in the volume's in-memory file system.
         self.charge.raise(cost + files_cost(files.iter(), 1))?;
 
         Ok(Source {
@@ -430,7 +438,9 @@ impl Updater {
 
         let mut renewer =
             Renewer::new(&self.recipient, &self.charge, &self.client, self.works.clone());
-        self.versions.certificates = renewer.fetch_first(false, find_held).await?;
+        // A holder may already be running with an earlier certificate.
+        let is_loaded = false;
+        self.versions.certificates = renewer.fetch_first(is_loaded, find_held).await?;
         self.certified = Some(grants.clone());
 
         let notifier = Notifier::Volume(self.volumes.clone(), self.facts.service_name.clone());

@@ -91,16 +91,18 @@ impl CertificateClient {
             self.team_requests.get_or_create(team.to_owned(), || Semaphore::new(TEAM_REQUESTS_MAX));
         let _permits = (team_requests.acquire().await, self.requests.acquire().await);
 
-        // A task's own key never leaves this node. A service's shared key comes from the managers.
         let held = current.map(|set| set.serial);
         let mut request =
             TaskCertificateRequest { task, position, csr: Vec::new(), held, address: None };
+
+        // A task's own key never leaves this node. A service's shared key comes from the managers.
         let mut local_key = None;
         if grant.per == Per::Task {
             let new_key =
                 NewKey::generate(grant.key_type, &entropy::source()).map_err(internal_error)?;
-            let guarded = super::concat_guarded(new_key.key.expose_pem().as_bytes(), "");
-            local_key = Some(guarded.map_err(internal_error)?);
+            // Copy the key into guarded memory, with nothing appended.
+            let guarded_key = super::concat_guarded(new_key.key.expose_pem().as_bytes(), "");
+            local_key = Some(guarded_key.map_err(internal_error)?);
             request.csr = new_key.csr.into_bytes();
         }
 

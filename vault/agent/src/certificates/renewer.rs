@@ -76,6 +76,8 @@ impl RenewerHandle {
 }
 
 impl Renewer {
+    /// Creates a renewer that holds no certificates yet, with one slot for each of the task's
+    /// certificate grants.
     pub(crate) fn new(
         recipient: &Recipient,
         charge: &Charge,
@@ -89,6 +91,8 @@ impl Renewer {
             notification: Schedule::default(),
             reported: None,
         });
+
+        // The name appears in warnings about expired certificates. The task's ID is the fallback.
         let service = match &recipient.facts {
             Some(facts) => facts.service_name.clone(),
             None => recipient.task.to_string(),
@@ -109,7 +113,10 @@ impl Renewer {
     }
 
     /// Fetches the certificates that `find_held` does not supply, retrying until the managers issue
-    /// or refuse them. `is_loaded` is set if no program can have an earlier certificate.
+    /// or refuse them. Returns one certificate for each grant.
+    ///
+    /// `is_loaded` marks the fetched certificates as already in use, so that they cause no
+    /// notification. Set it if no program can have read an earlier certificate.
     pub(crate) async fn fetch_first(
         &mut self,
         is_loaded: bool,
@@ -175,10 +182,11 @@ impl Renewer {
         }
     }
 
-    /// Waits until a request or a notification may be due.
+    /// Waits until a request or a notification may be due. A new certificate revision in the task's
+    /// assignment makes all requests due at once.
     async fn wait(&mut self, notifier: &Notifier) {
-        let requests = self.slots.iter().map(|slot| slot.request.remaining());
-        let mut pause = requests.fold(CLOCK_CHECK_INTERVAL, Duration::min);
+        let request_delays = self.slots.iter().map(|slot| slot.request.remaining());
+        let mut pause = request_delays.fold(CLOCK_CHECK_INTERVAL, Duration::min);
         for (slot, certificate) in self.slots.iter().zip(&self.held) {
             if slot.is_pending(certificate, notifier) {
                 pause = pause.min(slot.notification.remaining());
@@ -187,7 +195,8 @@ impl Renewer {
 
         let task = self.task;
         let last_revision = self.assigned_revision;
-        // The revision is a log index, so it can also fall if the cluster has lost writes.
+        // Any other revision counts, because a log index can also fall if the cluster has lost
+        // writes. Zero does not refer to an event in the log.
         let new_revision = self.works.wait_for(|work| {
             let revision = revision_of(work, task);
             revision.is_some_and(|revision| revision > 0) && revision != last_revision
@@ -215,24 +224,29 @@ impl Renewer {
         let responses = join_all(due.iter().map(|index| self.fetch(&self.slots[*index]))).await;
 
         // Work on a copy, because the task keeps its certificates if the files cannot be switched.
-        let mut next = self.held.clone();
+        let mut renewed = self.held.clone();
         let mut changed = Vec::new();
         for (index, response) in due.iter().zip(&responses) {
             if let Ok(fetched) = response
-                && next[*index].update(fetched, self.assigned_revision)
+                && renewed[*index].update(fetched, self.assigned_revision)
             {
                 changed.push(*index);
             }
         }
 
         let mut switch_result = Ok(());
-        if !changed.is_empty() {
+        let changes_files = !changed.is_empty();
+        if changes_files {
             notifier.wait_for_load().await;
-            switch_result = apply(updates, next.clone(), true).await.map_err(Status::internal);
+            let result = apply(updates, renewed.clone(), changes_files).await;
+            switch_result = result.map_err(Status::internal);
         }
+
         if switch_result.is_ok() {
-            self.held = next;
+            // Keep the copy even if no file has changed, because its revisions may be newer.
+            self.held = renewed;
             for index in changed {
+                // The program has to be notified again, even with a signal that it got before.
                 self.slots[index].notification.make_due();
                 self.sent.clear();
             }

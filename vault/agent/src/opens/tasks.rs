@@ -172,7 +172,8 @@ impl NodeOpens {
         }
     }
 
-    /// Reports all changes so far.
+    /// Reports all changes so far, in batches. Returns `Failed` as soon as a batch cannot be sent,
+    /// and `Deferred` if the managers put off any. The next call reports those changes again.
     pub(crate) async fn flush(&self, roles: &mut RoleReceiver) -> Flushed {
         let _turn = self.sending.lock().await;
         let tasks: BTreeMap<_, _> = self.tasks.lock().values().cloned().collect();
@@ -180,8 +181,8 @@ impl NodeOpens {
             tasks.iter().filter_map(|(id, opens)| Some((*id, opens.unreported()?))).collect();
 
         // Size the batches for the task with the most versions, so that none exceeds the limit.
-        let most_versions = changes.iter().map(|(_, opened)| opened.len()).fold(1, usize::max);
-        let tasks_per_batch = (HELD_REPORTED_MAX / most_versions).max(1);
+        let max_versions = changes.iter().map(|(_, opened)| opened.len()).fold(1, usize::max);
+        let tasks_per_batch = (HELD_REPORTED_MAX / max_versions).max(1);
 
         let mut outcome = Flushed::Stored;
         for batch in changes.chunks(tasks_per_batch) {
