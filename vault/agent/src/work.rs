@@ -122,11 +122,11 @@ impl ValueReader<'_> {
             None => manager.open_version(key.class, key.object, version)?,
             Some(field) => {
                 // Keep the object's fields, because the next key is likely to name another.
-                let object = Some(ValueKey { field: None, ..key });
-                if self.object != object {
+                let object_key = ValueKey { field: None, ..key };
+                if self.object != Some(object_key) {
                     let whole = manager.open_version(key.class, key.object, version)?;
                     self.fields = split_fields(key.object, whole.expose());
-                    self.object = object;
+                    self.object = Some(object_key);
                 }
 
                 let Some(value) = self.fields.get(&field) else { return Ok(None) };

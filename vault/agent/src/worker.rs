@@ -308,9 +308,9 @@ impl Worker {
     /// Asks every known address for the list of managers, and saves the result if it has changed.
     async fn poll_managers(&self, poller: ManagerPoller<'_>) -> io::Result<()> {
         let _guard = self.refreshing.lock().await;
-        let before = self.trusted_managers();
+        let trusted = self.trusted_managers();
         let known_peers = self.addresses().managers;
-        let addrs = before
+        let addrs = trusted
             .candidates()
             .into_iter()
             .map(|manager| manager.addr)
@@ -319,17 +319,19 @@ impl Worker {
             .filter(|addr| !addr.is_empty())
             .collect();
 
-        let responses = poller.poll_known_managers(&before.candidates(), addrs).await;
-        let after = before.clone().updated_from(&responses);
+        let responses = poller.poll_known_managers(&trusted.candidates(), addrs).await;
+        let updated = trusted.clone().updated_from(&responses);
 
-        let is_unchanged = after == before && self.addresses().managers == peers(&after.managers);
+        // The addresses are saved apart from the trusted managers, so either may be out of date.
+        let is_unchanged =
+            updated == trusted && self.addresses().managers == peers(&updated.managers);
         if responses.is_empty() || is_unchanged {
             return Ok(());
         }
 
-        let names: Vec<_> = after.managers.iter().map(|manager| manager.id.as_str()).collect();
+        let names: Vec<_> = updated.managers.iter().map(|manager| manager.id.as_str()).collect();
         tracing::info!(managers = names.join(" "), "this worker's managers changed");
-        self.save_managers(after)
+        self.save_managers(updated)
     }
 
     fn save_managers(&self, trusted: TrustedManagers) -> io::Result<()> {
@@ -475,9 +477,9 @@ pub async fn renew_certificate_loop(worker: &Worker) {
     loop {
         // Wait in steps and recalculate, because the clock or the certificate may change meanwhile.
         let remaining = Duration::from_secs(secs_until_renewal(worker, jitter));
-        let request = worker.wants_renewal.notified();
+        let renewal_request = worker.wants_renewal.notified();
         let pause = remaining.min(NODE_RENEW_CHECK_INTERVAL);
-        let should_renew = remaining.is_zero() || timeout(pause, request).await.is_ok();
+        let should_renew = remaining.is_zero() || timeout(pause, renewal_request).await.is_ok();
         if !should_renew {
             continue;
         }
@@ -490,7 +492,8 @@ pub async fn renew_certificate_loop(worker: &Worker) {
             worker.wants_renewal.notify_one();
         } else if secs_until_renewal(worker, jitter) == 0 {
             tracing::warn!("this worker's new certificate is already due: check its clock");
-            // Wait, or this would renew in a tight loop.
+            // While the clock is wrong, every new certificate is due at once. Wait for the longer
+            // of the two intervals, or this worker would keep asking for new ones.
             timeout(RENEW_CHECK_INTERVAL, worker.wants_renewal.notified()).await.ok();
         }
     }

@@ -62,8 +62,8 @@ impl CallerRecords {
 }
 
 impl Aggregator {
-    /// Returns the record if it should be written individually, which is always the case if `key`
-    /// is `None`. Otherwise adds it to a count.
+    /// Returns the record if it should be written individually. Otherwise adds it to a count, and
+    /// returns `None`. `key` identifies the caller to limit, and a record without one is exempt.
     pub(super) fn admit(
         &mut self,
         now_secs: u64,
@@ -88,13 +88,13 @@ impl Aggregator {
 
         // Calls that return keys are never merged into the catch-all record. There are only a few
         // kinds of such calls, so the number of records stays bounded.
-        let own_kind = (record.actor.call, record.outcome);
-        let is_separate = caller.counted.contains_key(&own_kind)
+        let kind = (record.actor.call, record.outcome);
+        let is_separate = caller.counted.contains_key(&kind)
             || caller.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
         // The catch-all record names no call, and its outcome is unknown.
         let catch_all = (0, i32::from(Code::Unknown).cast_unsigned());
-        caller.count(if is_separate { own_kind } else { catch_all }, record);
+        caller.count(if is_separate { kind } else { catch_all }, record);
         None
     }
 

@@ -126,12 +126,12 @@ impl Chain {
     pub(super) fn open(
         location: log::LogLocation,
         key: LogKey,
-        fault: fn(&Fault),
+        on_fault: fn(&Fault),
         pulse: DiskActivity,
         on_record: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
         let entropy = Box::new(entropy::random::<32>);
-        let fault = Box::new(move |error| fault(&error));
+        let fault = Box::new(move |error| on_fault(&error));
         let mut index = Index::default();
         let dir = Arc::clone(&location.dir);
 
@@ -177,7 +177,8 @@ impl Chain {
         Ok(entries.filter_map(|(number, bytes)| Record::decode(number, &bytes)).collect())
     }
 
-    /// Returns the next page of matching records.
+    /// Returns the next page of matching records. `PAGE_RUNS_MAX` and `PAGE_BYTES` limit the work,
+    /// so a page can be short, or even empty, without being the last.
     pub fn page(&self, filter: &Filter, span: Span) -> io::Result<Page<Record>> {
         let matcher = Matcher::of(filter);
         let probe = Probe::of(&matcher);
@@ -187,14 +188,14 @@ impl Chain {
         drop(index);
 
         let mut remaining_bytes = PAGE_BYTES;
-        let end = if span.is_backwards { page.first } else { page.last };
+        let final_number = if span.is_backwards { page.first } else { page.last };
         for _ in 0..PAGE_RUNS_MAX {
             if page.is_at_end() || page.records.len() >= span.limit || remaining_bytes == 0 {
                 break;
             }
 
             let index = self.index.lock();
-            let run = index.run(&probe, page.next, span.is_backwards);
+            let next_run = index.run(&probe, page.next, span.is_backwards);
             let dropped = index.dropped;
             drop(index);
             if dropped >= page.first {
@@ -204,9 +205,10 @@ impl Chain {
             }
 
             // If no further run in the page's range can match, the scan is complete.
-            let run = run.map(|run| page.first.max(*run.start())..=page.last.min(*run.end()));
-            let Some(run) = run.filter(|run| !run.is_empty()) else {
-                page.advance_past(span, end);
+            let clamped =
+                next_run.map(|run| page.first.max(*run.start())..=page.last.min(*run.end()));
+            let Some(run) = clamped.filter(|run| !run.is_empty()) else {
+                page.advance_past(span, final_number);
                 break;
             };
 
@@ -240,6 +242,7 @@ impl Chain {
     }
 
     /// Returns the chain's current state, and the digest of the record whose number is `earlier`.
+    /// That digest is all zeros if the log does not have the record.
     pub fn report(&self, earlier: u64) -> io::Result<Report> {
         loop {
             let index = self.index.lock();
@@ -247,17 +250,18 @@ impl Chain {
             let ChainVerifier { head, broken_at } = index.links;
             drop(index);
 
-            let oldest = self.read_if_kept(first, first..=head.number)?;
-            let entries = self.read_if_kept(earlier, first..=head.number)?;
+            let oldest_entry = self.read_if_kept(first, first..=head.number)?;
+            let earlier_entry = self.read_if_kept(earlier, first..=head.number)?;
             // Start over if records were dropped in the meantime.
             if self.index.lock().dropped >= first {
                 continue;
             }
 
-            let oldest = oldest.first().and_then(|(number, bytes)| Record::decode(*number, bytes));
+            let oldest =
+                oldest_entry.first().and_then(|(number, bytes)| Record::decode(*number, bytes));
             // Without a readable record, the log counts as starting at the latest possible time.
             let first_at = oldest.map_or(Timestamp::from_nanos(u64::MAX), |record| record.at);
-            let earlier_head = entries.first().map(|(number, bytes)| head_of(*number, bytes));
+            let earlier_head = earlier_entry.first().map(|(number, bytes)| head_of(*number, bytes));
             // A broken link no longer counts once the record before it has been dropped.
             let broken_at = if broken_at > first { broken_at } else { 0 };
             return Ok(Report {
@@ -306,16 +310,16 @@ impl Writer {
         let old_head = self.chain.index.lock().links.head;
         let mut head = old_head;
         let mut entries = Vec::new();
-        let mut bytes = 0;
+        let mut pending_bytes = 0;
         for record in records {
             // Split a large batch. Submissions are written in order, so only the last is awaited.
-            if bytes >= SUBMISSION_BYTES {
+            if pending_bytes >= SUBMISSION_BYTES {
                 self.log.submit(Submission { records: std::mem::take(&mut entries), done: None });
-                bytes = 0;
+                pending_bytes = 0;
             }
             let encoded = record.encode(&head.digest);
             head = head_of(head.number + 1, &encoded);
-            bytes += encoded.len();
+            pending_bytes += encoded.len();
             entries.push(Stored::Entry(position_of(head.number), encoded));
         }
 

@@ -319,7 +319,11 @@ impl Inner {
         Ok(Credential { value, opens })
     }
 
-    /// Returns one of a volume's files as a credential. The volume must have a source.
+    /// Returns one of a volume's files as a credential, and records the load in the ledger.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the volume has no source, which the caller must have checked.
     fn load_file(
         &mut self,
         volume: &str,
@@ -337,14 +341,14 @@ impl Inner {
         if source.is_certificate(file) {
             let start = self.ledger.starts.entry(request.unit.clone()).or_default();
             let version = start.pin(pid, file.name.as_str(), file.version);
-            let files =
-                if version == file.version { &source.files } else { &source.previous_certificates };
+            let is_newest = version == file.version;
             let pinned = source.certificate_credential(&request.id, version);
             (file, held) = pinned.ok_or(CredentialError::Replaced)?;
 
             // Loading a certificate counts as opening it. Its key and roots are not tracked.
-            let set = FileSet { files, ..source.file_set() };
-            if let Some(certificate) = set.track(file) {
+            let files = if is_newest { &source.files } else { &source.previous_certificates };
+            let file_set = FileSet { files, ..source.file_set() };
+            if let Some(certificate) = file_set.track(file) {
                 opened.record(&certificate);
             }
         }

@@ -23,7 +23,8 @@ pub(super) fn is_from(file: &File, grant: &Grant) -> bool {
     grant.object.as_str() == file.object && (is_named || variable_of(file).is_some())
 }
 
-/// Builds the files for the fields of the objects among `files`. A later grant overrides an earlier.
+/// Builds one file for each field of the secrets among `files` whose fields become variables. If
+/// two grants set the same variable, the later one wins. `previous` is the source being replaced.
 pub(crate) fn field_files(
     spec: &TaskSpec,
     files: &[File],
@@ -39,8 +40,8 @@ pub(crate) fn field_files(
             .map_err(|error| format!("secret {}: {error}", grant.name))?;
 
         for (variable, value) in variables.values {
-            let name = FileName::parse(&format!("{FIELDS_DIR}/{variable}"));
-            let name = name.map_err(|error| format!("cannot set {variable}: {error}"))?;
+            let name = FileName::parse(&format!("{FIELDS_DIR}/{variable}"))
+                .map_err(|error| format!("cannot set {variable}: {error}"))?;
 
             // The node recognizes an unchanged file by its buffer, so keep that if possible.
             let value = value.expose();

@@ -130,10 +130,10 @@ impl Volumes {
     ) -> io::Result<()> {
         // A volume with a tag must show no files, but containers may still have the mount of an
         // earlier volume with this name. Abandon that mount, rather than filling it.
-        let was_hidden = inner.source(name).is_some_and(|previous| previous.tag.is_some());
+        let had_tag = inner.source(name).is_some_and(|previous| previous.tag.is_some());
         if let Some(volume) = inner.files.volumes.get_mut(name)
             && source.tag.is_some()
-            && !was_hidden
+            && !had_tag
         {
             volume.is_shared = false;
             self.remove_files(inner, name);
@@ -152,11 +152,10 @@ impl Volumes {
             renumber_held(&mut inner.ledger, name, previous, &source);
         }
 
-        // A survey is needed only if the volume may have holders, or lost files to report.
-        let has_lost_files = previous
-            .into_iter()
-            .chain([&source])
-            .any(|source| source.newer_paths().next().is_some());
+        // A survey is needed only if the volume may have holders, or if the report must begin or
+        // cease to list files that the cluster lost in a restore.
+        let has_lost_files = source.newer_paths().next().is_some()
+            || previous.is_some_and(|previous| previous.newer_paths().next().is_some());
         inner.files.sources.insert(name.to_owned(), source);
         inner.files.inherited.remove(name);
         inner.record_files(name, &self.opens);
@@ -189,6 +188,8 @@ impl Volumes {
 
         let Some(volume) = inner.files.volumes.get_mut(name) else { return };
         self.changed.notify_one();
+
+        // Removing a file does not take its contents from a process that has it open.
         volume.files.truncate_all();
         volume.is_empty = true;
         match volume.files.replace(&[]) {

@@ -91,11 +91,13 @@ impl Entry {
     /// Reads this file into guarded memory. Returns `None` if it is missing or cannot be read.
     fn read(&self, root: BorrowedFd<'_>) -> Option<File> {
         let name = FileName::parse(&self.name).ok()?;
-        // Do not wait for a holder that holds a lease on the file.
+
+        // Without `NONBLOCK`, the open would wait for any process that has a lease on the file.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let mut file = fs::File::from(openat(root, name.as_str(), flags, Mode::empty()).ok()?);
         let metadata = file.metadata().ok()?;
 
+        // The closure cannot return an error, so it leaves its result in `read_result`.
         let length = metadata.len().try_into().ok()?;
         let mut read_result = Ok(());
         let content =

@@ -295,8 +295,9 @@ fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
         lineage::of(pid, |pid| reads.inits.contains(&pid))
     };
     let uid = fs::metadata(format!("/proc/{pid}")).map(|process| process.uid());
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    // Read this last: success proves that the process was still alive during the lookups above.
+    let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    // Read this last. It is empty if the process is gone, so a name proves that the process was
+    // still alive during the lookups above.
     let program = program_of(pid);
 
     let Ok(stat) = rustix::fs::fstat(file) else { return };
@@ -311,7 +312,7 @@ fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
         }
     }
 
-    let origin = match parse_container_id(&groups) {
+    let origin = match parse_container_id(&cgroups) {
         Some(id) => Origin::Container(id.to_owned()),
         None if !program.is_empty() => Origin::Host,
         // The process is gone, so only the mount that it used can identify its container.
@@ -347,7 +348,7 @@ pub(super) async fn flush(volumes: Arc<Volumes>) {
 
 /// Writes the pending opens to the audit log along with their container names.
 async fn record_pending(volumes: &Volumes) {
-    // This also waits for a batch that is already being recorded.
+    // The lock is held to the end, so taking it waits for a batch that is already being recorded.
     let mut names = volumes.container_names.lock().await;
     let PendingOpens { opens, pins, .. } = std::mem::take(&mut *volumes.pending.lock());
     if opens.is_empty() {
@@ -360,18 +361,18 @@ async fn record_pending(volumes: &Volumes) {
     // Try the exited containers too, but last. The engine lists a restarted container as exited
     // until its start is complete, and an inspection waits for that.
     containers.sort_by_key(|container| container.state == "exited");
-    let mounts = names_by_mount(volumes, &containers, &pins).await;
+    let mount_names = names_by_mount(volumes, &containers, &pins).await;
 
     // Keep the previous round's names, in case a container was just removed.
-    let latest =
+    let latest_names =
         containers.iter().map(|container| (container.id.clone(), container.name.clone())).collect();
-    let previous_names = std::mem::replace(&mut *names, latest);
+    let previous_names = std::mem::replace(&mut *names, latest_names);
 
     for ((origin, details), (timestamp, count)) in opens {
         // A container whose name is unknown is recorded under its ID.
         let name = match &origin {
             Origin::Container(id) => names.get(id).or_else(|| previous_names.get(id)).or(Some(id)),
-            Origin::Mount(mount) => mounts.get(mount).copied(),
+            Origin::Mount(mount) => mount_names.get(mount).copied(),
             Origin::Host => None,
         };
         let reader = match name {

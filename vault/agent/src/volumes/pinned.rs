@@ -29,7 +29,8 @@ impl Volumes {
         inner.files.volumes.get(name).map_or(0, |volume| volume.files.pinned_bytes())
     }
 
-    /// Returns the error for a volume that is at the limit, naming the containers to restart.
+    /// Returns the error for a volume that gets no new versions because `bytes` of its old files
+    /// are still open. The error names the containers to restart.
     pub(crate) async fn describe_pinned(&self, name: &str, bytes: usize) -> String {
         let containers = self.inner.lock().ledger.containers.clone();
         let mut suspects: BTreeMap<_, _> = containers
@@ -41,11 +42,11 @@ impl Volumes {
         // Narrow them down to those with a descriptor for an old file. A file can also be held
         // without one, so if there are none, any of the containers may be the cause.
         let ids = suspects.keys().cloned().collect();
-        let found = tokio::task::spawn_blocking(move || with_old_files(&ids)).await;
-        if let Ok(found) = found
-            && !found.is_empty()
+        let scan = tokio::task::spawn_blocking(move || with_old_files(&ids)).await;
+        if let Ok(confirmed) = scan
+            && !confirmed.is_empty()
         {
-            suspects.retain(|id, _| found.contains(id));
+            suspects.retain(|id, _| confirmed.contains(id));
         }
 
         let names: Vec<_> = suspects.into_values().take(NAMES_SHOWN).collect();
@@ -54,9 +55,10 @@ impl Volumes {
         } else {
             format!("container {}", names.join(" or "))
         };
+        let mebibytes = bytes.div_ceil(1 << 20);
         format!(
-            "{holder} keeps {} MiB of old files open, so the volume gets no new versions: restart it",
-            bytes.div_ceil(1 << 20)
+            "{holder} keeps {mebibytes} MiB of old files open, so the volume gets no new versions: \
+             restart it"
         )
     }
 }

@@ -50,7 +50,8 @@ impl Source {
         Vec::from_iter(versions.collect::<BTreeSet<_>>())
     }
 
-    /// Describes a container's use of this volume. `held` may include versions that it never named.
+    /// Describes a container's use of this volume. `launch` is the record of its last start, if
+    /// there is one. `held` is narrowed down to the secrets that its placeholders name.
     pub(super) fn placeholder_mount(
         &self,
         details: &InspectedContainer,
@@ -71,9 +72,9 @@ impl Source {
 
         // The container holds only the secrets that it started with, or will start with next.
         let launched = launch.iter().flat_map(|launch| &launch.held);
-        let named: BTreeSet<_> =
+        let named_objects: BTreeSet<_> =
             launched.chain(next.iter().flatten()).map(|version| version.object).collect();
-        held.retain(|version| named.contains(&version.object));
+        held.retain(|version| named_objects.contains(&version.object));
 
         Mount {
             held,

@@ -90,18 +90,19 @@ impl Volumes {
         inner.source(name).map(Source::held)
     }
 
-    /// Removes replaced files, and the volumes that are no longer placed on this node once their
-    /// holders are gone or have been stopped for a while. Returns whether any such volume remains.
+    /// Removes replaced files and unused volumes. A volume that is no longer placed on this node
+    /// stays while a holder may be running, and then for `RETENTION` if one may start again.
+    /// Returns whether any volume stays for those reasons.
     pub(super) fn release_unused(&self, surveyor: &Surveyor) -> bool {
         let inner = &mut *self.inner.lock();
         for volume in inner.files.volumes.values() {
             volume.files.remove_replaced(REPLACED_RETENTION);
         }
 
-        let idle_since = std::mem::take(&mut inner.placement.idle_since);
-        let mut retained = inner.names();
-        retained.retain(|name| inner.is_absent(name));
-        for name in retained {
+        let previous_idle_since = std::mem::take(&mut inner.placement.idle_since);
+        let mut absent = inner.names();
+        absent.retain(|name| inner.is_absent(name));
+        for name in absent {
             let may_be_running = inner.may_have_running_holder(&name, surveyor);
             // A volume that the cluster has not displaced may be about to be placed here again.
             let may_restart = !inner.placement.displaced.contains(&name)
@@ -109,7 +110,7 @@ impl Volumes {
                 || surveyor.containers.values().any(|container| container.volumes.contains(&name));
 
             // The retention period begins when the last holder has stopped.
-            let since = match idle_since.get(&name) {
+            let since = match previous_idle_since.get(&name) {
                 Some(&since) if !may_be_running => since,
                 _ => Instant::now(),
             };

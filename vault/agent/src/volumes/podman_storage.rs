@@ -37,6 +37,7 @@ impl Storage {
     }
 
     /// Returns the storage that a process has chosen. `process` is its directory in `/proc`.
+    /// `default_config` is the configuration text to use unless its environment names another file.
     fn of_process(process: &Path, default_config: &str) -> Self {
         let working_dir = process.join("cwd");
 
@@ -49,7 +50,7 @@ impl Storage {
         // Flags override the configuration file.
         let mut args = read_list(&process.join("cmdline")).into_iter();
         while let Some(arg) = args.next() {
-            let root = match arg.split_once('=') {
+            let root_flag = match arg.split_once('=') {
                 Some(("--root", root)) => Some(root.to_owned()),
                 None if arg == "--root" => args.next(),
                 Some(_) | None => None,
@@ -57,7 +58,7 @@ impl Storage {
 
             // The container's own command may have such a flag too, so accept only a directory that
             // contains Podman's files.
-            let root = root.and_then(|root| fs::canonicalize(working_dir.join(root)).ok());
+            let root = root_flag.and_then(|root| fs::canonicalize(working_dir.join(root)).ok());
             if let Some(root) = root.filter(|root| root.join("libpod").is_dir()) {
                 storage.root = root;
             }

@@ -51,8 +51,8 @@ pub(super) fn is_certified(file: &File, spec: &TaskSpec) -> bool {
 }
 
 impl Source {
-    /// Marks the files that the cluster has lost, if this is the first assignment since a restore.
-    /// Returns whether it is.
+    /// Returns whether this is the first assignment since the cluster was restored from a backup.
+    /// If so, marks the files that this node has but the backup does not.
     pub(crate) fn notice_restore(&mut self, assignment: &Assignment) -> bool {
         let (Some(volume), Some(spec)) = (&assignment.volume, &assignment.spec) else {
             return false;
@@ -74,6 +74,7 @@ impl Source {
             match grants.find(|(grant, _)| is_from(file, grant)) {
                 // The backup has this very version.
                 Some((_, version)) if version.map(u64::from) == Some(file.version) => {}
+                // The backup has another version of the secret, or none.
                 Some(_) => file.version |= u64::from(LOST),
                 // Without a grant, the file was removed on purpose, or granted after the backup.
                 None if was_removed(file, volume) => {}

@@ -62,13 +62,15 @@ impl Surveyor {
         survey
     }
 
-    /// Adds the containers to the survey. Fails only if an unanswered query may hide a holder.
+    /// Adds the containers to the survey. A failed query is an error only if there is reason to
+    /// believe that containers use the volumes.
     async fn survey_engine(
         &mut self,
         volumes: &Volumes,
         restarts: &Restarts,
         survey: &mut Survey,
     ) -> Result<(), String> {
+        // With the driver off and no volumes left, there is no need to ask the engine.
         let is_serving = volumes.serves_docker() || volumes.serves_podman();
         if !is_serving && volumes.names(EngineKind::Docker).is_empty() {
             self.containers.clear();

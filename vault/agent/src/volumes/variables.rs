@@ -204,6 +204,7 @@ pub(super) fn serve(volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
 /// Answers one request from the container runtime. The module's comment describes the protocol.
 async fn respond(mut stream: UnixStream, volumes: &Volumes) -> io::Result<()> {
     let peer = stream.peer_cred()?;
+    // The response contains secret values, so only root may ask.
     if peer.uid() != 0 {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
@@ -212,6 +213,7 @@ async fn respond(mut stream: UnixStream, volumes: &Volumes) -> io::Result<()> {
     let mut reader = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX));
     timeout(ENGINE_RESPONSE_TIMEOUT, reader.read_line(&mut line)).await??;
 
+    // The words are a container's ID, the volume's name, and then any placeholder references.
     let mut words = line.trim_end().split(' ');
     let id = words.next().filter(|id| parse_container_id(id) == Some(id));
     let id = id.ok_or(io::ErrorKind::InvalidData)?;
@@ -233,7 +235,8 @@ async fn respond(mut stream: UnixStream, volumes: &Volumes) -> io::Result<()> {
 }
 
 impl Volumes {
-    /// Returns a container's variables. It holds these versions until its next start.
+    /// Returns a starting container's variables, and records in the ledger which versions it holds
+    /// until its next start. `references` are those of its placeholders.
     fn launch_container<'a>(
         &self,
         id: &str,

@@ -57,6 +57,7 @@ pub(crate) async fn watch(
         return std::future::pending().await;
     };
 
+    // The volumes outlive this function, so do not rely on a report from an earlier call.
     volumes.inner.lock().is_driver_reported = false;
     let (file, restarts) = RestartsFile::load(&volumes.state_dir);
     let mut watcher = Watcher {
@@ -81,7 +82,9 @@ pub(crate) async fn watch(
                 sleep(DEBOUNCE).await;
                 pause = PAUSE_FIRST;
             }
-            Some(Ok((action, result))) = watcher.actions.join_next() => watcher.finish(&action, result),
+            Some(Ok((action, result))) = watcher.actions.join_next() => {
+                watcher.finish(&action, result);
+            }
         }
 
         // Let the next round see every action that has finished, not only the first.
@@ -118,7 +121,7 @@ impl Watcher {
     /// Performs all pending work, and returns the maximum delay before the next round.
     async fn run_round(&mut self) -> Duration {
         let survey = self.surveyor.survey(&self.volumes, &self.restarts).await;
-        let has_retained = self.volumes.release_unused(&self.surveyor);
+        let has_retained_volumes = self.volumes.release_unused(&self.surveyor);
         let actions = self.restarts.step(self.started_at.elapsed(), survey);
 
         // Nothing may be stopped before the intent to start it again is on disk.
@@ -135,7 +138,9 @@ impl Watcher {
         self.volumes.save_ledger();
 
         let report = self.report();
-        let may_change_unnoticed = has_retained
+        // Nothing announces that a retention period has ended, that an engine answers again, or
+        // that a unit has stopped.
+        let may_change_unnoticed = has_retained_volumes
             || !report.blind_spot.is_empty()
             || !self.volumes.inner.lock().ledger.loads.is_empty();
         let is_reported = self.send(report).await;
@@ -156,8 +161,9 @@ impl Watcher {
             return self.finish(&action, result);
         }
 
-        // Restarting a container of Docker Swarm would leave it running beside its replacement.
-        let command = match verb {
+        // A container of Docker Swarm is only stopped. A restart would leave it running beside the
+        // replacement that Swarm starts.
+        let engine_command = match verb {
             Verb::Start => "start",
             _ if self.surveyor.belongs_to_swarm(&id) => "stop",
             _ => "restart",
@@ -176,7 +182,7 @@ impl Watcher {
             let result = match (unit, engine) {
                 (Some(unit), _) => units::run(verb, unit).await,
                 (None, Some(engine)) => {
-                    let result = volumes.engine(engine).run_action(&id, command).await;
+                    let result = volumes.engine(engine).run_action(&id, engine_command).await;
                     result.map_err(|error| chain(&error))
                 }
                 (None, None) => Err("it is gone".to_owned()),
@@ -197,8 +203,8 @@ impl Watcher {
         let inner = self.volumes.inner.lock();
 
         // The failures of a volume that has left this node are no longer Coffer's concern.
-        let mut volumes = self.restarts.report().to_vec();
-        for usage in &mut volumes {
+        let mut usages = self.restarts.report().to_vec();
+        for usage in &mut usages {
             if inner.is_absent(&usage.volume) && !inner.has(&usage.volume) {
                 usage.holders.retain(|holder| holder.failure.is_none());
             }
@@ -216,7 +222,7 @@ impl Watcher {
             tasks_unaudited: self.tasks_unaudited,
             volumes_unaudited,
             blind_spot: blind_spot.cloned().unwrap_or_default(),
-            volumes,
+            volumes: usages,
         };
         report.bounded()
     }
@@ -239,12 +245,15 @@ impl Watcher {
         let request = HolderReport::Volumes(report.clone());
         let Some(receipt) = report_holders(&mut self.roles, request).await else { return false };
 
+        // Wake the callers of `wait_for_usage_report` and `wait_for_driver_report`.
         let reported = report.volumes.iter().map(|usage| usage.volume.clone()).collect();
         self.volumes.inner.lock().reported = reported;
         if report.serves_docker && !receipt.is_deferred {
             self.volumes.inner.lock().is_driver_reported = true;
         }
         self.volumes.published.notify_waiters();
+
+        // The managers have not stored a deferred report, so it must be sent again.
         if receipt.is_deferred {
             return false;
         }

@@ -75,10 +75,12 @@ impl WorkerAssignments {
     /// Applies one part of an assignment update. The update takes effect when its last part
     /// arrives.
     pub(super) fn apply(&self, received: &mut ReceivedAssignments, update: AssignmentUpdate) {
+        // A complete update replaces everything that was received before it.
         if update.is_complete {
             *received = ReceivedAssignments::default();
         }
 
+        // In both lists, `None` means that the entry was removed.
         for (task, assignment) in update.tasks {
             match assignment {
                 Some(assignment) => {

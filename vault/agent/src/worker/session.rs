@@ -37,6 +37,8 @@ const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// the same queue, and only take CPU time from it.
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 const OVERLOAD_REFRESH_INTERVAL: Duration = Duration::from_mins(1);
+/// The longest delay between opening a session and opening its output connection.
+const OUTPUT_DELAY_MAX: Duration = OVERLOAD_PAUSE.saturating_mul(2);
 /// The number of recent errors to remember, so that alternating errors from several managers are
 /// not logged repeatedly.
 const RECENT_ERRORS_MAX: usize = 16;
@@ -154,6 +156,7 @@ pub async fn maintain_session(
     let mut retry =
         RetryState { pause: SESSION_RETRY_FIRST, needs_refresh: true, ..RetryState::default() };
     loop {
+        // Refresh again if the hinted addresses have changed during the refresh.
         while retry.begin_refresh(worker.hints.addresses()) {
             tokio::select! {
                 result = worker.refresh_managers() => {
@@ -191,8 +194,11 @@ async fn try_managers(
     for peer in managers {
         let start = Instant::now();
         let outcome = run_session(worker, info, &peer, control).await;
+
+        // `run_session` sets `through` once the session is open.
         let had_session = worker.session_status().through.is_some();
         worker.session_status.send_modify(|status| status.through = None);
+        // A session keeps the list of managers up to date, so it counts as a refresh.
         if had_session {
             retry.record_refresh(worker.hints.addresses());
         }
@@ -370,8 +376,10 @@ async fn run_session(
     }
 
     let opened = OpenedSession { session, updates, roots, renewed };
-    // If the leader was slow, let the other workers open their sessions before the second connection.
-    let delay = start.elapsed().min(2 * OVERLOAD_PAUSE);
+
+    // If the leader was slow, delay the output connection by as long as the session took to open,
+    // so that other workers can open their sessions first.
+    let delay = start.elapsed().min(OUTPUT_DELAY_MAX);
     let output = Box::pin(maintain_output_connection(worker, &peer.addr, info.clone(), delay));
     tokio::select! {
         outcome = follow_session(worker, info, opened, control) => outcome,
@@ -410,10 +418,12 @@ async fn follow_session(
             }
             update = assignments.next() => worker.assigned.apply(&mut received, update?),
             () = sleep_until(next_heartbeat) => {
-                let requested = with_timeout(session.heartbeat(&info.current_description())).await??;
+                let description = info.current_description();
+                let requested = with_timeout(session.heartbeat(&description)).await??;
                 let period = requested.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
                 next_heartbeat = Instant::now() + period;
             }
+            // A heartbeat carries the description, so send one now.
             () = info.changed() => next_heartbeat = Instant::now(),
             changed = renewed.changed() => {
                 if changed.is_ok() {

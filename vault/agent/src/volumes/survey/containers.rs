@@ -52,9 +52,9 @@ impl Surveyor {
         self.note_reloads(&volumes.inner.lock(), &reads);
 
         // Note these before asking the engine, because its answer cannot cover any later ones.
-        let mounts = volumes.mounts.load(Relaxed);
+        let mount_count = volumes.mounts.load(Relaxed);
         let launched: Vec<_> = volumes.inner.lock().ledger.launches.keys().cloned().collect();
-        let units = self.query_containers(volumes, restarts, mounts, survey).await?;
+        let units = self.query_containers(volumes, restarts, mount_count, survey).await?;
 
         // Update the ledger. A launch that was recorded during the queries is kept, because its
         // container may be too new to be listed.
@@ -73,18 +73,18 @@ impl Surveyor {
     }
 
     /// Replaces what is known about the containers, and returns the units that may own some of
-    /// them. `mounts` is the current number of mounts.
+    /// them. `mount_count` is the number of mount requests so far.
     async fn query_containers(
         &mut self,
         volumes: &Volumes,
         restarts: &Restarts,
-        mounts: u64,
+        mount_count: u64,
         survey: &mut Survey,
     ) -> Result<BTreeMap<String, Unit>, String> {
         let active_holders = restarts.holders().filter(|(_, is_active)| *is_active);
         let active: BTreeSet<_> = active_holders.map(|(seen, _)| &seen.key).collect();
         let mut listed = volumes.containers().await?;
-        let inspected = self.inspect_changed(volumes, &mut listed, mounts, &active).await?;
+        let inspected = self.inspect_changed(volumes, &mut listed, mount_count, &active).await?;
 
         // Ask after the inspections, because a request to stop precedes the exit that it explains.
         if !active.is_empty() || listed.iter().any(has_opted_in) {
@@ -93,7 +93,7 @@ impl Surveyor {
         let units = owned::find_owners(&mut listed, &inspected, restarts).await?;
 
         // Every query that can fail has succeeded, so the results can replace the previous ones.
-        self.mounts = mounts;
+        self.mounts = mount_count;
         self.inspected.extend(inspected);
         self.remember(listed, survey);
         self.inspect_images(volumes).await;
@@ -101,17 +101,18 @@ impl Surveyor {
     }
 
     /// Inspects the containers that may have changed since the last survey, and corrects their
-    /// listed states. `mounts` is the current number of mounts.
+    /// listed states. `mount_count` is the number of mount requests so far. `active` has the keys
+    /// of the holders that are inspected even if they have no process.
     async fn inspect_changed(
         &self,
         volumes: &Volumes,
         listed: &mut [ContainerHolder],
-        mounts: u64,
+        mount_count: u64,
         active: &BTreeSet<&String>,
     ) -> Result<BTreeMap<String, InspectedContainer>, String> {
         // After a mount, a program may be running although its container is still listed as created
         // or exited. An inspection waits until its start is complete.
-        let may_have_started = mounts != self.mounts || self.engine_error.is_some();
+        let may_have_started = mount_count != self.mounts || self.engine_error.is_some();
 
         let mut inspected = BTreeMap::new();
         for container in listed {
@@ -211,6 +212,8 @@ impl Surveyor {
     /// Rebuilds the records of the running containers, and adds each read to its container's.
     fn update_ledger(&self, volumes: &Volumes, reads: &[Read]) {
         let by_init: BTreeMap<_, _> = self.inits.iter().map(|(id, pid)| (*pid, id)).collect();
+
+        // Listing every container's mounts is only worth it if a read has to be identified by one.
         let mut by_mount = BTreeMap::new();
         if reads.iter().any(|read| matches!(read.reader, Reader::Mount(_))) {
             for (&pid, &id) in &by_init {
@@ -241,8 +244,8 @@ impl Surveyor {
     /// Replaces the ledger's containers with one record for each volume of each running container.
     fn rebuild_records(&self, Inner { ledger, opens, .. }: &mut Inner) {
         let gaps = std::mem::take(&mut opens.gaps);
-        let containers = self.containers.values().filter(|container| has_process(container));
-        let mounts = containers
+        let running = self.containers.values().filter(|container| has_process(container));
+        let mounts = running
             .flat_map(|container| container.volumes.iter().map(move |volume| (container, volume)));
 
         let mut records = BTreeMap::new();
@@ -250,7 +253,8 @@ impl Surveyor {
             let key = (container.id.clone(), volume.clone());
             let mut record = self.build_record(container, &key, ledger);
 
-            // A container that ran during a gap in observation may have opened any file.
+            // A container that ran during a gap in observation may have opened any file. One whose
+            // start time is unknown counts as having run then.
             let details = self.inspected.get(&container.id);
             let started_secs = details.map_or(0, |details| details.started_at().secs());
             if let Some((gap_end_secs, files)) = gaps.get(volume)
@@ -285,21 +289,20 @@ impl Surveyor {
         Record { name: container.name.clone(), has_opted_in, ..record }
     }
 
-    /// Describes the containers. Of those that share a slot in a Swarm, the newest stands for it.
+    /// Describes the containers. Containers in the same Swarm slot share a key, which goes to the
+    /// newest one that is running, or else to the newest one.
     fn observations(&self, inner: &Inner) -> Vec<Observation> {
         let inspected = self
             .containers
             .values()
             .filter_map(|container| Some((container, self.inspected.get(&container.id)?)));
-        // A container that is running takes precedence over a newer one that is not.
-        let mut newest_first: Vec<_> = inspected.collect();
-        newest_first
-            .sort_by_key(|(container, details)| (has_process(container), details.started_at()));
-        newest_first.reverse();
+        let mut ranked: Vec<_> = inspected.collect();
+        ranked.sort_by_key(|(container, details)| (has_process(container), details.started_at()));
+        ranked.reverse();
 
         let mut keys = BTreeSet::new();
         let mut observations = Vec::new();
-        for (container, details) in newest_first {
+        for (container, details) in ranked {
             let mut seen = self.observation(container, details, inner);
             let is_superseded = !keys.insert(seen.key.clone());
             if is_superseded && !has_process(container) {
@@ -324,12 +327,14 @@ impl Surveyor {
         details: &InspectedContainer,
         inner: &Inner,
     ) -> Observation {
-        let request = self.stop_requests.get(&container.id);
-        let killed_at = request.map(|request| request.at).filter(|time| {
+        // A request to stop no longer counts once the container has evidently ignored it.
+        let stop_request = self.stop_requests.get(&container.id);
+        let killed_at = stop_request.map(|request| request.at).filter(|time| {
             !container.is_alive() || clock::between(*time, clock::now()) < STOP_TIME_MAX
         });
         let facts = details.facts(killed_at, container.belongs_to_swarm());
 
+        // A container that shares another's network refers to it by name or by a prefix of its ID.
         let network_owner = details.network_owner().and_then(|owner| {
             let mut others = self.containers.values();
             others.find(|other| other.name == owner || other.id.starts_with(owner))
@@ -364,7 +369,7 @@ impl Surveyor {
             // Podman does not record who stopped a container, so it may have been Podman's own unit
             // at a shutdown.
             is_run_inherited: container.engine == EngineKind::Podman
-                || request.is_some_and(|request| request.is_of_inherited_run),
+                || stop_request.is_some_and(|request| request.is_of_inherited_run),
         }
     }
 
@@ -389,10 +394,12 @@ impl Surveyor {
             return source.placeholder_mount(details, launch, held);
         }
 
-        // The runtime refuses to start a container whose volume no longer has its variables.
-        let index = source.and_then(Source::index_version);
+        // The runtime refuses to start a container whose volume no longer has its variables. That
+        // includes one that started with placeholders, since the volume has no tag now.
+        let variable_list = source.and_then(Source::index_version);
+        let has_variables = variable_list.is_some();
         let has_lost_variables = container.is_alive()
-            && launch.is_some_and(|launch| index.is_none() || !launch.references.is_empty());
+            && launch.is_some_and(|launch| !has_variables || !launch.references.is_empty());
         let can_start = inner.has(volume) && !has_lost_variables;
         let next = if can_start { Some(inner.visible_versions(volume)) } else { None };
 
@@ -408,13 +415,14 @@ impl Surveyor {
         let gets_variables = launch.is_some() || self.has_coffer_init(container, details);
         if !gets_variables {
             mount.lacks_variables =
-                index.is_some() && !containers::declines_variables(&container.labels);
+                has_variables && !containers::declines_variables(&container.labels);
             return mount;
         }
 
+        // The variables are old if the run did not begin with the current list of variables.
         let at_start = &launch.unwrap_or(record).held;
         mount.has_old_variables =
-            index.is_some_and(|index| !at_start.is_empty() && !at_start.contains(&index));
+            variable_list.is_some_and(|list| !at_start.is_empty() && !at_start.contains(&list));
         if let Some((source, from_image)) = source.zip(self.image_variables.get(&details.image)) {
             (mount.overridden, mount.copied) = source.compare_with(details, from_image);
         }

@@ -31,7 +31,8 @@ fn remembered(restarts: &Restarts) -> impl Iterator<Item = &Observation> {
     holders.filter(|seen| seen.kind == HolderKind::Container && seen.unit().is_some())
 }
 
-/// Renames the containers that units own, and returns the states of those units.
+/// Adds the owning unit to the name of each container that has one. Returns the state of every
+/// unit that may be an owner.
 ///
 /// The unit is taken from the control group of the container's monitor. A label would let an image
 /// have any unit restarted.
@@ -42,9 +43,9 @@ pub(super) async fn find_owners(
 ) -> Result<BTreeMap<String, Unit>, String> {
     let mut previous_owners = BTreeMap::new();
     let mut unit_names = BTreeSet::new();
-    for name in remembered(restarts).map(|seen| ContainerName::parse(&seen.name)) {
-        previous_owners.insert(name.name, name.unit());
-        unit_names.extend(name.unit().map(str::to_owned));
+    for parsed in remembered(restarts).map(|seen| ContainerName::parse(&seen.name)) {
+        previous_owners.insert(parsed.name, parsed.unit());
+        unit_names.extend(parsed.unit().map(str::to_owned));
     }
 
     let mut monitors = BTreeMap::new();
@@ -65,6 +66,7 @@ pub(super) async fn find_owners(
         let previous_owner = previous_owners.get(name).copied().flatten();
         let owner = match monitors.get(&container.id) {
             Some(monitor) => monitor.owner(&units, previous_owner),
+            // It is running, but its monitor is not in any unit.
             None if container.is_alive() => None,
             // A stopped container has no monitor, and keeps the owner that it had.
             None => previous_owner,
@@ -119,8 +121,8 @@ fn start_time(pid: i32) -> Option<u64> {
 }
 
 impl Surveyor {
-    /// Gives the containers that units own the runs and conditions of those units, and adds the
-    /// ones that do not exist at the moment.
+    /// Updates `holders` with the state of the units that own containers. Such a container takes
+    /// its unit's run and condition, and remains a holder while the unit is down.
     pub(super) fn apply_units(
         &mut self,
         units: &BTreeMap<String, Unit>,
@@ -142,8 +144,9 @@ impl Surveyor {
             }
         }
 
-        // Add the containers that are known from earlier surveys, but are not running now.
         self.seen_running.retain(|key| remembered(restarts).any(|seen| seen.key == *key));
+
+        // Add the containers that are known from earlier surveys, but are not running now.
         for previous in remembered(restarts).filter(|seen| !running.contains(&seen.key)) {
             // A unit that is up without the container no longer uses the volume.
             let unit = previous.unit().and_then(|name| units.get(name));

@@ -31,12 +31,13 @@ pub(super) async fn survey(
     }
 
     // The lock cannot be held during the query, so count the loads in order to notice new ones.
-    let loads_before = volumes.inner.lock().ledger.loads_counted.clone();
+    let counts_before = volumes.inner.lock().ledger.loads_counted.clone();
     let result = units::show(Vec::from_iter(names.clone())).await;
 
     let inner = &mut *volumes.inner.lock();
     if result.is_err() {
-        // Even without systemd's answer, the ledger says what the units have loaded.
+        // Even without systemd's answer, the ledger says what the units have loaded. Add that to
+        // the survey before the error is returned below.
         for name in &names {
             survey.holders.extend(observation(inner, name, Unit::unknown(), &[]));
         }
@@ -44,9 +45,9 @@ pub(super) async fn survey(
 
     for (name, unit) in result? {
         // The response from systemd may predate a load that happened in the meantime.
-        let is_current = inner.ledger.loads_counted.get(&name) == loads_before.get(&name);
+        let is_response_current = inner.ledger.loads_counted.get(&name) == counts_before.get(&name);
         let has_process = unit.condition.is_alive() && unit.condition != Condition::Cycling;
-        if is_current {
+        if is_response_current {
             forget_earlier_runs(inner, &name, &unit);
         }
 
@@ -54,7 +55,7 @@ pub(super) async fn survey(
         survey.holders.extend(observation(inner, &name, unit, remembered));
 
         // A stopped unit's loads have now been described for the last time.
-        if is_current && !has_process {
+        if is_response_current && !has_process {
             inner.ledger.loads.retain(|(loader, _), _| *loader != name);
             inner.ledger.starts.remove(&name);
             inner.ledger.loads_counted.remove(&name);
@@ -82,7 +83,8 @@ fn forget_earlier_runs(inner: &mut Inner, name: &str, unit: &Unit) {
     });
 }
 
-/// Describes a unit. `remembered` are the credentials that it loaded in an earlier run.
+/// Describes a unit. `remembered` are the credentials that it loaded in an earlier run. Returns
+/// `None` if no volume name can be derived from the unit's name.
 fn observation(
     inner: &Inner,
     name: &str,
@@ -90,11 +92,11 @@ fn observation(
     remembered: &[String],
 ) -> Option<Observation> {
     let volume = volume_of(name).ok()?.to_string();
-    let own_loads = inner.ledger.loads.iter().filter(|((loader, _), _)| loader == name);
+    let unit_loads = inner.ledger.loads.iter().filter(|((loader, _), _)| loader == name);
     let loads: BTreeMap<_, _> =
-        own_loads.map(|((_, credential), load)| (credential.as_str(), load)).collect();
+        unit_loads.map(|((_, credential), load)| (credential.as_str(), load)).collect();
 
-    // Once systemd has unloaded a unit, only its loads identify its run.
+    // Once systemd has unloaded a unit, its invocation ID survives only in the notes of its loads.
     let mut runs = [&unit.invocation].into_iter().chain(loads.values().map(|load| &load.note));
     let run = runs.find(|run| !run.is_empty()).cloned().unwrap_or_default();
 
