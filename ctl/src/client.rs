@@ -410,6 +410,7 @@ fn call_error_from_status(host: &Host, status: &Status) -> CallError {
         message => message.to_owned(),
     };
     let refusal = match status.code() {
+        // A reference that is not valid cannot name an object either.
         Code::NotFound | Code::InvalidArgument => RejectionKind::NotFound,
         Code::OutOfRange => RejectionKind::OutOfRange,
         Code::FailedPrecondition => RejectionKind::Precondition,

@@ -62,7 +62,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
     let is_local = is_local_only(&command);
     let host = || if is_local { selection.local_host() } else { selection.host() };
 
-    // The larger futures are boxed, because this one is as large as the largest that it contains.
+    // Box the larger futures. Otherwise, this function's future would be as large as the largest.
     match command {
         Command::Cluster(command) => cluster_command(&host()?, Dialect::Coffer, command).await,
         Command::Swarm(command) => cluster_command(&host()?, Dialect::Docker, command).await,
@@ -110,6 +110,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Webhook(command) => Box::pin(webhook::run(&host()?, command)).await,
         Command::Console(args) => Box::pin(console::run(&host()?, &args)).await,
         Command::Dev(args) => Box::pin(dev::run(&args)).await,
+        // `--production` checks the selected cluster. Without it, `doctor` checks this machine.
         #[cfg(target_os = "linux")]
         Command::Doctor(args) if args.production => doctor::run(&host()?, &args).await,
         #[cfg(target_os = "linux")]
@@ -177,6 +178,7 @@ async fn cluster_command(
 
 /// Runs a `coffer service` subcommand.
 async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Failure> {
+    // As in `run`, the larger futures are boxed to keep this one small.
     match command {
         ServiceCommand::Create(args) => Box::pin(service::create(host, *args)).await,
         ServiceCommand::Update(args) => Box::pin(service::update(host, *args)).await,

@@ -70,7 +70,9 @@ impl Guard {
         link
     }
 
-    /// Returns the address below the random path if the request may continue, or else the response.
+    /// Checks a request's host, origin and session. Returns `Continue` with the URI after the
+    /// secret path segment if the request may reach the screens. Otherwise returns `Break` with the
+    /// response: a login, a public asset or a refusal.
     pub(crate) fn admit(&self, request: &Parts) -> ControlFlow<Response, Uri> {
         // After DNS rebinding, a foreign page's `Host` and `Origin` match each other.
         if !has_exactly(request, HOST, &self.host) || request.uri.authority().is_some() {
@@ -87,9 +89,9 @@ impl Guard {
         // The screens need both the session cookie and the secret first segment of the path.
         let address = request.uri.path_and_query().map_or("", |address| address.as_str());
         let target = address.strip_prefix('/').unwrap_or_default();
-        let (first, rest) = target.split_once('/').unwrap_or((target, ""));
+        let (first_segment, rest) = target.split_once('/').unwrap_or((target, ""));
         if has_cookie(request, SESSION_COOKIE, &self.session)
-            && self.path.equals(first.as_bytes())
+            && self.path.equals(first_segment.as_bytes())
             && let Ok(uri) = format!("/{rest}").parse()
         {
             return Continue(uri);
@@ -98,7 +100,7 @@ impl Guard {
         // A prefetch from the address bar must not use up the link.
         let is_visit =
             request.method == Method::GET && !request.headers.contains_key("sec-purpose");
-        Break(match first {
+        Break(match first_segment {
             "login" if is_visit => self.log_in(request, rest),
             "console.css" => assets::STYLES.into_response(),
             "icon.svg" => assets::ICON.into_response(),

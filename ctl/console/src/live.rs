@@ -191,6 +191,9 @@ impl Feed {
         let is_live = matches!(self.content, Content::Live(_));
         let has_content = !is_live || self.sent_fragment.is_some();
         let is_starting = self.sent_view.is_empty() && self.changed_at.elapsed() < SILENCE_MAX;
+
+        // The page is current once a heartbeat and, on a live page, a fragment have arrived. A new
+        // stream gets `SILENCE_MAX` for that before the silence counts as an error.
         let error = match (&health.latest, &self.content) {
             (Some(Err(error)), _) | (_, Content::Failed(error)) => Some(error.clone()),
             (Some(Ok(_)), _) if has_content => None,
@@ -205,6 +208,8 @@ impl Feed {
             None if is_live => Tone::Good.badge("Live"),
             None => Tone::Good.badge("Connected"),
         };
+
+        // A page that does not update itself may have missed a change while disconnected.
         let has_reconnected = health.reconnects != self.reconnects;
         let is_outdated = match &self.content {
             Content::Snapshot(snapshot) => has_reconnected || snapshot.is_outdated(health),

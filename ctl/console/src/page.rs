@@ -110,11 +110,13 @@ pub(crate) async fn frame(
         if headers.get(ACCEPT).is_some_and(|media_type| media_type == live::EVENT_STREAM) {
             return live::respond_with_error(&cluster, error);
         }
+        // This feed tells the browser when to reload the error page.
         if error.is_temporary() {
             page = page.with_feed("live-retry".to_owned());
         }
     }
 
+    // A page that does not update itself shows when it was loaded.
     let is_snapshot = can_reload && !page.is_live;
     let frame = Frame {
         page,

@@ -56,13 +56,14 @@ pub fn exec(args: &[OsString]) -> String {
 }
 
 /// Prepares the container or process that `args` start, and runs runc. Returns only on failure.
+/// The first argument is the daemon's run directory, and the rest are for runc.
 fn become_runc(args: &[OsString]) -> io::Error {
     let Some((run_dir, args)) = args.split_first() else {
         return io::Error::other("only Docker runs this command; see 'coffer volume setup-docker'");
     };
 
     let mut args = args.to_vec();
-    let mut process = None;
+    let mut process_file = None;
     match runc_command(&args) {
         Some("create" | "run") => {
             if let Err(error) = prepare_container(Path::new(run_dir), &args) {
@@ -70,12 +71,12 @@ fn become_runc(args: &[OsString]) -> io::Error {
             }
         }
         // If this fails, run the process as it is. Only a creation may fail because of Coffer.
-        Some("exec") => process = prepare_process(&args).ok(),
+        Some("exec") => process_file = prepare_process(&args).ok(),
         _ => {}
     }
 
-    // Point runc at our copy of the process, whose descriptor it inherits.
-    if let Some(file) = &process
+    // Replace the value of `--process` with our in-memory copy, whose descriptor runc inherits.
+    if let Some(file) = &process_file
         && let Some(path) = args.iter_mut().skip_while(|word| *word != "--process").nth(1)
     {
         *path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
@@ -114,7 +115,8 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
     let bundle = option(args, "--bundle").unwrap_or_else(|| Path::new("."));
     if !private_file::is_in_memory(bundle) {
         return Err(io::Error::other(format!(
-            "the engine keeps this container's settings in {}, which is not a tmpfs, so the variables would be written to disk",
+            "the engine keeps this container's settings in {}, which is not a tmpfs, so the \
+             variables would be written to disk",
             bundle.display()
         )));
     }
@@ -127,14 +129,16 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
     let texts = entries(&process["env"]).chain(entries(&process["args"]));
     let references: BTreeSet<_> = texts.flat_map(placeholder::references).collect();
 
-    // A variable's name never contains a colon, and a reference always does.
+    // The daemon returns the placeholders' values and the variables in one map. A placeholder's
+    // reference always contains a colon, and a variable's name never does.
     let (values, variables): (Values, Values) = fetch_all(run_dir, id, &config, &references)?
         .into_iter()
         .partition(|(name, _)| name.contains(':'));
     if let Some(unknown) = references.iter().find(|reference| !values.contains_key(**reference)) {
         let (_, name) = placeholder::split(unknown);
         return Err(io::Error::other(format!(
-            "the placeholder for {name:?} belongs to no volume of this container: run 'coffer import compose' in the app's directory"
+            "the placeholder for {name:?} belongs to no volume of this container: run \
+             'coffer import compose' in the app's directory"
         )));
     }
 

@@ -58,14 +58,18 @@ pub fn append(text: &mut String, name: &str, value: &str) {
 
 /// Quotes a value as lightly as possible: not at all, with single quotes, or with double quotes.
 pub fn quote(value: &str) -> Zeroizing<String> {
-    // An escape has at most five bytes. Growing would leave a copy in memory.
-    let mut text = Zeroizing::new(String::with_capacity(5 * value.len() + 2));
+    // Reserve room for the two quotes, and for the longest escape in place of every byte. Growing
+    // the string would leave a copy of the value in memory.
+    let capacity = r"\0177".len() * value.len() + 2;
+    let mut text = Zeroizing::new(String::with_capacity(capacity));
 
     if value.chars().all(|c| c.is_alphanumeric() || "_-.,:/@+=%".contains(c)) {
         text.push_str(value);
         return text;
     }
-    // Single quotes keep everything literally, including a newline, but cannot hold these.
+
+    // Single quotes keep the text as it is, including newlines. A single quote, a backslash or any
+    // other control character needs double quotes.
     let needs_escapes =
         value.contains(['\'', '\\']) || value.contains(|c: char| c.is_control() && c != '\n');
     if !needs_escapes {
@@ -77,6 +81,7 @@ pub fn quote(value: &str) -> Zeroizing<String> {
     for c in value.chars() {
         match c {
             '"' | '\\' | '\n' | '\r' | '\t' => text.extend(c.escape_default()),
+            // A single `$` would start a variable.
             '$' => text.push_str("$$"),
             _ if c.is_control() => {
                 write!(text, "\\0{:03o}", u32::from(c)).expect("a string can grow");

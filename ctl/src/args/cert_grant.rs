@@ -133,11 +133,13 @@ fn set_field(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(
     let invalid = |expected| CertArgError::Value { field: field.to_owned(), expected };
     match field {
         "target" => {
-            value.strip_prefix("/run/secrets/").unwrap_or(value).clone_into(&mut grant.target);
+            let relative_path = value.strip_prefix("/run/secrets/").unwrap_or(value);
+            relative_path.clone_into(&mut grant.target);
         }
         // `source` and `src` mirror the syntax of `--secret`.
         "profile" | "source" | "src" => {
             grant.profile = value.to_ascii_lowercase();
+            // The target defaults to the profile's name, as it was typed.
             if grant.target.is_empty() {
                 value.clone_into(&mut grant.target);
             }

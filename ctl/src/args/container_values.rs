@@ -118,17 +118,17 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
         return Err(ValueError::TargetMissing);
     }
 
-    // The fields can come in any order, so those of another type are only detected now.
+    // The fields can come in any order, so only now can they be checked against the mount's type.
     let kind = kind.unwrap_or_else(|| "volume".to_owned());
-    let wrong_kind = |field: &str, kind| ValueError::OtherKind { field: field.to_owned(), kind };
+    let only_for = |field: &str, kind| ValueError::OtherKind { field: field.to_owned(), kind };
     if kind != "bind" && propagation.is_some() {
-        return Err(wrong_kind("bind-propagation", "bind"));
+        return Err(only_for("bind-propagation", "bind"));
     }
     if kind != "volume" && parsed.has_volume_options {
-        return Err(wrong_kind("volume-...", "volume"));
+        return Err(only_for("volume-...", "volume"));
     }
     if kind != "tmpfs" && (parsed.tmpfs_bytes.is_some() || parsed.tmpfs_mode.is_some()) {
-        return Err(wrong_kind("tmpfs-...", "tmpfs"));
+        return Err(only_for("tmpfs-...", "tmpfs"));
     }
 
     let source = match kind.as_str() {
@@ -138,7 +138,7 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
             let labels = Labels::parse(parsed.volume_labels)?;
             Source::Volume(Volume { name: source, labels, ..volume })
         }
-        "tmpfs" if !source.is_empty() => return Err(wrong_kind("source", "bind or volume")),
+        "tmpfs" if !source.is_empty() => return Err(only_for("source", "bind or volume")),
         "tmpfs" => Source::Tmpfs {
             bytes: parsed.tmpfs_bytes.unwrap_or_default(),
             mode: parsed.tmpfs_mode.unwrap_or_default(),
@@ -189,7 +189,7 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
 
 /// Parses `8080:80`, `53:53/udp`, `80` or `published=8080,target=80,protocol=tcp,mode=host`.
 pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
-    // A published port of 0 stands for any free port.
+    // The short form is `[PUBLISHED:]TARGET[/PROTOCOL]`. Published port 0 lets the engine choose.
     if !text.contains('=') {
         let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (published, target) = ports.split_once(':').unwrap_or(("0", ports));
@@ -199,6 +199,7 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
         return Ok(Port { protocol, target, published, is_mesh: false });
     }
 
+    // In the long form, the target is required: it stays 0 until a field sets it.
     let mut port = Port { protocol: Protocol::Tcp, target: 0, published: 0, is_mesh: false };
     for field in text.split(',') {
         let (key, value) =
@@ -208,6 +209,7 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
             "target" => port.target = parse_port_number(value)?,
             "published" => port.published = parse_port_number(value)?,
             "protocol" => port.protocol = parse_protocol(value)?,
+            // There is no routing mesh, so `host` is the only mode.
             "mode" if value == "host" => {}
             "mode" => return Err(ValueError::Ingress),
             _ => return Err(ValueError::UnknownField { key, field: field.to_owned() }),

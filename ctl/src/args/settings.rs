@@ -187,6 +187,7 @@ impl SettingArgs {
         set_if_some(&mut spec.rollback.failures_permille, self.rollback_max_failure_ratio);
         set_if_some(&mut spec.rollback.order, self.rollback_order);
 
+        // An empty flag resets a parsed setting to the last argument of `set_parsed`.
         let task = Arc::make_mut(&mut spec.task);
         set_parsed(&mut task.workdir, self.workdir, Workdir::parse, Workdir::default())?;
         let hostname = &mut task.hostname;

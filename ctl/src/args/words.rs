@@ -7,23 +7,24 @@ use super::ParseArgError;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 
-/// Splits at whitespace that is not quoted or escaped.
+/// Splits `text` at whitespace that is not quoted or escaped, and removes the quotes and escapes.
+/// Fails on an unclosed quote or a trailing backslash.
 pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
     let mut words = Vec::new();
     // The current word, which is `None` between words.
     let mut word: Option<String> = None;
-    let mut quote = None;
-    let mut rest = text.chars();
+    let mut open_quote = None;
+    let mut chars = text.chars();
 
-    while let Some(c) = rest.next() {
-        match (c, quote) {
-            (_, Some(opening)) if c == opening => quote = None,
+    while let Some(c) = chars.next() {
+        match (c, open_quote) {
+            (_, Some(opening)) if c == opening => open_quote = None,
             // A backslash has no special meaning inside single quotes.
             ('\\', None | Some('"')) => {
-                word.get_or_insert_default().push(rest.next().ok_or(ParseArgError::Words)?);
+                word.get_or_insert_default().push(chars.next().ok_or(ParseArgError::Words)?);
             }
             ('"' | '\'', None) => {
-                quote = Some(c);
+                open_quote = Some(c);
                 // Start a word now, so that `""` yields an empty one.
                 word.get_or_insert_default();
             }
@@ -33,7 +34,7 @@ pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
     }
 
     words.extend(word);
-    if quote.is_some() { Err(ParseArgError::Words) } else { Ok(Words(words)) }
+    if open_quote.is_some() { Err(ParseArgError::Words) } else { Ok(Words(words)) }
 }
 
 #[cfg(test)]

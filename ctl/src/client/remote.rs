@@ -84,7 +84,8 @@ pub(super) async fn connect(
     Err(ConnectError { reason: reasons.join(", "), advice })
 }
 
-/// Connects to one manager, verifies it against the line's root, and presents the session key.
+/// Opens a TLS connection to the manager at the login line's address. The manager must chain to the
+/// root that the line pins, and the client authenticates with the session's certificate.
 async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerConnection> {
     let addr = line.addr.clone();
     let provider = coffer_ciphers::provider();
@@ -92,6 +93,7 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
         Arc::new(PinnedVerifier { line, algorithms: provider.signature_verification_algorithms });
     let key = PrivatePkcs8KeyDer::from(session.key.expose().to_vec());
 
+    // `dangerous` only allows a custom verifier, which is needed to check the pinned root.
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?

@@ -160,19 +160,20 @@ impl Client {
         options: &CreateOptions,
     ) -> Result<Vec<String>, CallError> {
         let count = values.len();
-        let values = values.into_iter().map(|(name, value)| v1::NewValue {
+        let new_values = values.into_iter().map(|(name, value)| v1::NewValue {
             spec: Some(v1::SecretSpec {
                 name,
                 labels: options.labels.clone(),
                 template_driver: options.template_driver.clone(),
             }),
             value: value.danger_into_bytes(),
+            // 0 selects the default limit.
             version_limit: options.version_limit.map_or(0, NonZeroU32::get),
             is_object: options.is_object,
             expiry: options.expiry,
         });
-        let request =
-            Wiped(v1::CreateSecretsRequest { values: values.collect(), request_id: request_id() });
+        let values = new_values.collect();
+        let request = Wiped(v1::CreateSecretsRequest { values, request_id: request_id() });
 
         let response = self.send(for_class!(class, CREATE), request).await?;
         response.notices.iter().for_each(print_notices);
@@ -196,6 +197,7 @@ impl Client {
         let versions = values.into_iter().map(|(reference, value)| v1::NewVersion {
             reference,
             value: value.danger_into_bytes(),
+            // 0 skips the check for a concurrent change.
             expected: rotation.expected.map_or(0, NonZeroU64::get),
             is_object: rotation.content != Content::Raw,
             expires: rotation.expires,

@@ -92,6 +92,8 @@ async fn resolve_expiry(host: &Host, end: EndArgs) -> Result<Option<i64>, Failur
 async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let InviteArgs { role, names, end, addr, yes, quiet, format, name } = args;
     let until = resolve_expiry(host, end).await?.unwrap_or(NO_EXPIRY);
+
+    // The argument parser accepts `--role` and `--names` only together.
     let should_ask = names.as_ref().is_some_and(|names| needs_confirmation(names, yes));
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
     if should_ask && let Some(binding) = &binding {
@@ -99,21 +101,22 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     }
 
     let client = Client::connect(host).await?;
-    let (line, expires_at) =
+    let (login_line, expires_at) =
         client.invite(&name, binding.clone(), addr.unwrap_or_default()).await?;
 
     if format.is_json() {
         let expiry = human::rfc3339(expires_at);
-        let fields = [("URL", line.as_str()), ("ExpiresAt", expiry.as_str())];
+        let fields = [("URL", login_line.as_str()), ("ExpiresAt", expiry.as_str())];
         return Ok(out::json(&BTreeMap::from(fields))?);
     }
     if quiet {
-        return Ok(out::line(line)?);
+        return Ok(out::line(login_line)?);
     }
 
-    print_invitation(&name, &line, expires_at, binding.as_ref())?;
+    print_invitation(&name, &login_line, expires_at, binding.as_ref())?;
     if let Some(binding) = &binding {
-        out::line(match_summary(&client.preview_grant(binding).await?))?;
+        let preview = client.preview_grant(binding).await?;
+        out::line(match_summary(&preview))?;
     }
     Ok(())
 }
@@ -216,12 +219,13 @@ async fn revoke(host: &Host, args: &BindingArgs, if_exists: bool) -> Result<(), 
     match client.call(api::access::REVOKE, request).await {
         Ok(_) => {
             out::line(format_args!("{identity} is no longer {role}."))?;
-            // With `--if-exists`, a script needs to know whether anything changed.
+            // With `--if-exists`, both outcomes succeed, so a script tells them apart by the
+            // "Revoked:" or "Unchanged:" line on stderr.
             if if_exists {
                 out::error_line(format_args!("Revoked: the binding of {identity} as {role}."));
             }
         }
-        // An invalid argument also counts as `NotFound`, so check that the binding is gone.
+        // `NotFound` also covers an invalid argument, so check that the binding really is absent.
         Err(CallError::Refused { refusal: RejectionKind::NotFound, .. })
             if if_exists && !has_binding(&client, &binding).await? =>
         {

@@ -83,9 +83,11 @@ struct CertificateRow {
 impl CertificateRow {
     /// Describes a certificate, and how much of its lifetime is left at `now`.
     fn new(entry: &TimelineEntry, now: i64) -> Self {
-        let remaining_secs = entry.expiry_secs.saturating_sub((now / NS_PER_SEC).unsigned_abs());
+        let now_secs = (now / NS_PER_SEC).unsigned_abs();
+        let remaining_secs = entry.expiry_secs.saturating_sub(now_secs);
+        // The lifetime is a divisor below, so it must not be 0.
         let lifetime_secs = entry.expiry_secs.saturating_sub(entry.start_secs).max(1);
-        let expiry = i64::try_from(entry.expiry_secs).unwrap_or(0).saturating_mul(NS_PER_SEC);
+        let expiry_ns = i64::try_from(entry.expiry_secs).unwrap_or(0).saturating_mul(NS_PER_SEC);
 
         let (tone, status) = match entry {
             _ if remaining_secs == 0 => (Tone::Bad, "Expired"),
@@ -101,15 +103,17 @@ impl CertificateRow {
         let noun = format!("{} certificate", entry.kind().word().replace("acme", "ACME"));
         let name =
             if entry.name.is_empty() { count(entry.count, &noun) } else { entry.name.clone() };
-        let timestamp = Timestamp::from_nanos(expiry.unsigned_abs()).to_second();
+
+        let timestamp = Timestamp::from_nanos(expiry_ns.unsigned_abs()).to_second();
         Self {
             name,
             link: link(entry),
             source: source(entry),
             period: period(remaining_secs),
-            expiry: Moment::new(now, expiry),
+            expiry: Moment::new(now, expiry_ns),
             date: timestamp.split('T').next().unwrap_or_default().to_owned(),
             lifetime: duration(lifetime_secs),
+            // Round up, so that only an expired certificate shows 0%.
             percent_left: remaining_secs.saturating_mul(100).div_ceil(lifetime_secs).min(100),
             tone,
             status,

@@ -189,7 +189,8 @@ async fn configs(
     render(Kind::Config, &permissions, selection, response, cluster.now())
 }
 
-/// Renders one page of a list of secrets or configs.
+/// Renders one page of a list of secrets or configs. An invalid search is reported on the page, and
+/// any other error in `response` is returned.
 fn render(
     kind: Kind,
     permissions: &Permissions,

@@ -83,7 +83,7 @@ impl Overview {
     /// Returns a row for each manager, followed by the workers that the summary lists.
     fn nodes(&self) -> Vec<NodeRow<'_>> {
         let managers = self.summary.status.iter().flat_map(|status| &status.managers);
-        let managers = managers.map(|manager| NodeRow {
+        let manager_rows = managers.map(|manager| NodeRow {
             name: if manager.hostname.is_empty() { &manager.node_id } else { &manager.hostname },
             addr: &manager.addr,
             role: match manager {
@@ -98,7 +98,7 @@ impl Overview {
             },
         });
 
-        let workers = self.summary.workers.iter().map(|worker| NodeRow {
+        let worker_rows = self.summary.workers.iter().map(|worker| NodeRow {
             name: if worker.hostname.is_empty() { &worker.id } else { &worker.hostname },
             addr: &worker.addr,
             role: "Worker",
@@ -110,7 +110,7 @@ impl Overview {
                 (NodeState::Ready, Availability::Drain) => Tone::Plain.badge("Drained"),
             },
         });
-        managers.chain(workers).collect()
+        manager_rows.chain(worker_rows).collect()
     }
 
     fn unlisted_workers(&self) -> u64 {
@@ -131,6 +131,7 @@ impl Overview {
             ExpiryRow { name: &expiry.name, url, detail, at: expiry.at }
         });
 
+        // The root's expiry is part of the cluster's status, which the summary may lack.
         let root = self.summary.status.iter().map(|status| ExpiryRow {
             name: "Root CA",
             url: "certificates".to_owned(),

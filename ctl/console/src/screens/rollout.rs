@@ -126,6 +126,7 @@ impl Panel {
         let is_canary = value.is_some_and(|value| value.current != target);
 
         let rows: Vec<_> = rollout.groups.iter().map(|group| Row::new(group, target)).collect();
+        let listed_count: u64 = rows.iter().map(|row| row.tally.total).sum();
         let legend: BTreeSet<_> =
             rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
 
@@ -145,10 +146,11 @@ impl Panel {
                 status(value, tally)
             },
             tone: if is_canary { Tone::Info } else { Tone::Good },
+            // With no holders, the progress is 0%.
             percent: tally.reached.saturating_mul(100).checked_div(tally.total).unwrap_or(0),
             is_dense: tally.total > LARGE_BLOCKS_MAX,
             notices,
-            unlisted: tally.total.saturating_sub(rows.iter().map(|row| row.tally.total).sum()),
+            unlisted: tally.total.saturating_sub(listed_count),
             rows,
             legend,
         }
@@ -158,6 +160,7 @@ impl Panel {
 impl Row {
     /// Builds the row of one service or volume, with a block for each of its holders.
     fn new(group: &RolloutGroup, target: u32) -> Self {
+        // The name is empty if the user may not see the service or volume.
         let (name, icon) = match group.name.as_str() {
             "" => ("Hidden from you", "lock"),
             _ if group.is_removed => ("Removed", "trash"),
@@ -178,6 +181,7 @@ impl Row {
             icon,
             tally,
             blocks,
+            // The total includes the tasks that should run but do not, which hold nothing.
             unlisted: tally.total.saturating_sub(tally.missing).saturating_sub(listed_count),
             reasons: reasons(&group.holders),
         }

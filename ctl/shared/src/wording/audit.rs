@@ -42,20 +42,20 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
     }
 
     if let Some(open) = &record.open {
-        // A reader that is not a task is already shown as the caller. An ID of zeros stands for
-        // several tasks.
         let actor = match open.task.as_str() {
+            // A reader that is not a task is already shown as the caller.
             _ if !open.reader.is_empty() => String::new(),
+            // An ID of zeros stands for several tasks.
             id if id.bytes().all(|byte| byte == b'0') => "by several tasks ".to_owned(),
             id => format!("by task {} ", shorten_id(id)),
         };
         notes.push(format!("{actor}on {}", host(record)));
-        notes.extend(
-            [&open.program, &open.gap].into_iter().filter(|text| !text.is_empty()).cloned(),
-        );
+
+        let details = [&open.program, &open.gap];
+        notes.extend(details.into_iter().filter(|text| !text.is_empty()).cloned());
     }
 
-    let client = format!("{} {}", record.client_serial, record.client);
+    let certificate = format!("{} {}", record.client_serial, record.client);
     // Put caller-controlled text last, so that it cannot spoof another column.
     let labeled_notes = [
         ("", record.detail.as_str()),
@@ -63,7 +63,7 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
         ("from ", &record.address),
         ("via ", &record.balancer),
         ("by ", &record.login),
-        ("by certificate ", client.trim()),
+        ("by certificate ", certificate.trim()),
         ("note: ", &record.note),
     ];
     for (label, text) in labeled_notes {

@@ -158,7 +158,8 @@ impl DecisionForm {
 }
 
 impl CasePage {
-    /// Loads a report, and keeps the page of items after the first `skip`. Open items come first.
+    /// Loads the exposure report of `subject`, and keeps one page of its items after the first
+    /// `skip`. Open items come first. `number` is set if the report is the checklist of that case.
     async fn load(
         cluster: &Cluster,
         subject: String,
@@ -185,12 +186,15 @@ impl CasePage {
 
         let total = report.items.len();
         let open = report.items.iter().filter(|item| item.closed.is_none()).count();
+
         report.items.sort_by_key(|item| item.closed.is_some());
         report.items = report.items.into_iter().skip(skip).take(ITEMS_PER_PAGE).collect();
 
+        // Link to the next page and back to the first, unless this page is the last or the first.
         let end = skip.saturating_add(ITEMS_PER_PAGE);
         let next = (end < total).then(|| format!("{address}&skip={end}"));
         let first = (skip > 0).then_some(address);
+
         let form = DecisionForm::default();
         Ok(Self { number, report, permissions, open, total, first, next, form, error: None })
     }
@@ -202,7 +206,8 @@ impl CasePage {
         Page::new(Section::Access, &title, &self).with_status(status)
     }
 
-    /// Returns the decisions that the user can make about an item.
+    /// Returns the decisions that the user can make about an item, as the values of the form's
+    /// `decision` field that `decide` accepts.
     fn decisions_for(&self, item: &v1::ExposureItem) -> &'static [&'static str] {
         let permissions = &self.permissions;
         let may_decide = match item.kind() {
@@ -220,6 +225,7 @@ impl CasePage {
         }
 
         match (item.kind(), item.state()) {
+            // Of the closed items, only a confirmation or an acceptance can be taken back.
             (_, ItemState::Confirmed | ItemState::Accepted) => &["reopen"],
             _ if item.closed.is_some() => &[],
             (ItemKind::Access | ItemKind::Gap, _) => &[],

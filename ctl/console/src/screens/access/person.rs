@@ -39,12 +39,12 @@ pub(super) async fn show(
     Query(Selection { name }): Query<Selection>,
 ) -> Result<Page, ConsoleError> {
     let caller = Permissions::load(&cluster).await?.caller;
-    let is_own = !name.is_empty() && caller.identity == name;
+    let is_caller = !name.is_empty() && caller.identity == name;
 
     let identity = match find(&cluster, &name).await {
         Ok(Some(identity)) => identity,
         // Everyone may see their own roles.
-        Ok(None) | Err(_) if is_own => {
+        Ok(None) | Err(_) if is_caller => {
             v1::Identity { name: name.clone(), groups: caller.groups, ..Default::default() }
         }
         Ok(None) => {
@@ -55,7 +55,7 @@ pub(super) async fn show(
     };
 
     // The caller's bindings already include those of its groups.
-    let bindings = if is_own {
+    let bindings = if is_caller {
         caller.bindings
     } else {
         let lookups = identity.groups.iter().take(GROUPS_MAX).map(|group| find(&cluster, group));

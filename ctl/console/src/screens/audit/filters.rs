@@ -43,9 +43,11 @@ impl Filters {
             return Err(ConsoleError::invalid("Until is before Since, so no record can match."));
         }
 
+        // `refused` is a checkbox, so any value means that it is checked.
         let refused = !self.refused.is_empty();
-        // The console's own calls would fill the first page, so other calls are searched only if a
-        // filter may need them.
+
+        // By default, leave out the `calls` log, where the console's own calls would fill the first
+        // page. A search for refusals or for a particular call needs that log too.
         let logs = match self.log.as_str() {
             "" if refused || !self.call.is_empty() => "changes,reads,calls",
             "" => "changes,reads",

@@ -108,7 +108,8 @@ fn phrase(record: &AuditRecord) -> Option<&'static str> {
     })
 }
 
-/// Returns the phrase for a call, or `None` if only nodes make that call.
+/// Returns the phrase for a call, or `None` if only nodes make that call. See [`phrase`] for the
+/// meaning of the braces and of `|`.
 fn call_phrase(call: Call, record: &AuditRecord) -> Option<&'static str> {
     // A dry run succeeds without an entry in the Raft log.
     let is_dry_run = wording::code(record) == Code::Ok && record.index == 0;
@@ -116,6 +117,7 @@ fn call_phrase(call: Call, record: &AuditRecord) -> Option<&'static str> {
 
     Some(match call {
         Call::SecretsRotate if is_dry_run => "check a change to {secrets}",
+        // Call it a rotation only if the record names a new version for every secret.
         Call::SecretsRotate if !all_have_versions => "change {secrets|to}",
         Call::SecretsRotate | Call::ConfigsRotate => "rotate {a value|to}",
         Call::SecretsCreate => "create {a secret}",

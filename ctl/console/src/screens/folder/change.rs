@@ -209,7 +209,11 @@ async fn page(
 
     let status = error.as_ref().map_or_default(|error| error.status);
     let conflict = change.conflict(&secrets);
-    let newest_first = cluster.changes.numbers_in(&change.folders().next().unwrap_or_default());
+
+    // Link to the neighboring changes in the folder of this change's first secret.
+    let folder = change.folders().next().unwrap_or_default();
+    let newest_first = cluster.changes.numbers_in(&folder);
+
     let body = ChangePage {
         number,
         change: &change,
@@ -250,7 +254,7 @@ pub(super) async fn feed(
     let ended = || stream::iter([Err(Status::unavailable("The manager stopped sending updates."))]);
     let streams = try_join_all(calls).await?.into_iter().map(|volumes| volumes.chain(ended()));
 
-    // Render only once for all the updates that are ready.
+    // Keep the latest state of each volume, and render once for all the updates that are ready.
     let mut latest = BTreeMap::new();
     let fragments = stream::select_all(streams).ready_chunks(BACKLOG_MAX).map(move |updates| {
         for volume in updates {
@@ -283,12 +287,14 @@ async fn restore(cluster: &Cluster, change: &Change, redo: bool) -> Result<(), C
 
     let mut batch = Batch::new(&change.folder);
     if let Some([old, new]) = change.rename() {
+        // If the source is gone, an earlier request has already moved the secret.
         let [source, target] = if redo { [old, new] } else { [new, old] };
         if let Some(secret) = secrets.get(source) {
             batch.rename(source, secret, target);
         }
     } else if !change.is_rename {
         for step in &change.steps {
+            // The version to return to, or `None` if the secret should not exist.
             let desired = if redo { step.after } else { step.before };
             match (desired, secrets.get(&step.name)) {
                 (Some(number), Some(secret)) if number == secret.current => {}

@@ -99,7 +99,8 @@ async fn page(cluster: &Cluster, pairs: &Pairs, depth: Depth) -> Page {
 }
 
 impl Comparison {
-    /// Compares the folders that the user typed. With fewer than two, there are no rows.
+    /// Compares the folders that the user typed, reading as many values as `depth` requires. With
+    /// fewer than two folders, there are no rows.
     async fn load(
         cluster: &Cluster,
         inputs: &[String],
@@ -110,32 +111,33 @@ impl Comparison {
             return Ok(Self { folders, ..Self::default() });
         }
 
-        let listings = try_join_all(folders.iter().map(|folder| {
+        let requests = try_join_all(folders.iter().map(|folder| {
             let filters = vec![v1::Filter { key: "name".into(), value: folder.clone() }];
             let request = v1::ListSecretsRequest { filters, is_brief: true, ..Default::default() };
             list_secrets(cluster, folder, request)
         }));
-        let (sides, permissions) = try_join(listings, Permissions::load(cluster)).await?;
+        let (listings, permissions) = try_join(requests, Permissions::load(cluster)).await?;
 
         // Every read is audited, so read only the values that are shown or can be compared.
         let mut compared = Vec::new();
-        for (name, secret) in sides.iter().flatten() {
-            let is_needed = depth == Depth::Values || is_shared(&sides, name);
+        for (name, secret) in listings.iter().flatten() {
+            let is_needed = depth == Depth::Values || is_shared(&listings, name);
             if is_needed && !secret.is_unreadable {
                 compared.push(secret.spec().name.clone());
             }
         }
+
         let can_read = compared.iter().all(|name| permissions.on(Kind::Secret, name).read);
         let values =
             if depth == Depth::Names { BTreeMap::new() } else { read(cluster, compared).await? };
 
-        let table = Table { folders: &folders, sides: &sides, values, permissions, depth };
-        let names = sides.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>();
+        let table = Table { folders: &folders, listings: &listings, values, permissions, depth };
+        let names = listings.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>();
         let mut rows = names.into_iter().map(|name| table.row(name)).collect::<Vec<_>>();
         // Missing secrets come first, followed by those that differ.
         rows.sort_by_key(|row| (!row.is_incomplete, !row.is_different));
 
-        let empty = folders.iter().zip(&sides).filter(|(_, side)| side.is_empty());
+        let empty = folders.iter().zip(&listings).filter(|(_, listing)| listing.is_empty());
         let empty_folders = empty.map(|(folder, _)| folder.clone()).collect();
         Ok(Self { folders, empty_folders, rows, can_read })
     }
@@ -168,7 +170,8 @@ fn parse_folders(inputs: &[String]) -> Result<Vec<String>, ConsoleError> {
 /// The inputs from which the rows are made.
 struct Table<'a> {
     folders: &'a [String],
-    sides: &'a [Secrets],
+    /// The secrets in each of `folders`, in the same order.
+    listings: &'a [Secrets],
     values: BTreeMap<String, v1::PlainValue>,
     permissions: Permissions,
     depth: Depth,
@@ -177,14 +180,16 @@ struct Table<'a> {
 impl Table<'_> {
     /// Builds the row for one name, with a cell for each folder.
     fn row(&self, name: &str) -> Row {
+        // If only names are compared, every folder is a source, so their number proves nothing.
         let sources = self.sources(name);
         let is_different = self.depth != Depth::Names && sources.len() > 1;
 
         let mut row =
             Row { name: name.to_owned(), is_incomplete: false, is_different, cells: Vec::new() };
-        for (folder, side) in self.folders.iter().zip(self.sides) {
+        for (folder, listing) in self.folders.iter().zip(self.listings) {
             let path = format!("{folder}{name}");
-            let secret = side.get(name);
+            let secret = listing.get(name);
+            // A secret that the user may not see is never listed, so it may well exist.
             let is_missing = secret.is_none() && self.permissions.may_see(Kind::Secret, &path);
             row.is_incomplete |= is_missing;
 
@@ -196,7 +201,7 @@ impl Table<'_> {
                 (None, _) => Tone::Plain.badge("Hidden from you"),
                 (Some(secret), _) if secret.is_unreadable => Tone::Warn.badge("No value"),
                 (_, Some(letter)) if is_different => Tone::Warn.badge(format!("Value {letter}")),
-                (_, Some(_)) if is_shared(self.sides, name) => Tone::Good.badge("Same"),
+                (_, Some(_)) if is_shared(self.listings, name) => Tone::Good.badge("Same"),
                 _ => Tone::Plain.badge("Set"),
             };
 
@@ -218,8 +223,8 @@ impl Table<'_> {
     /// Returns one folder for each distinct value, or every folder if the values are not known.
     fn sources(&self, name: &str) -> Vec<&str> {
         let mut sources = Vec::new();
-        for (folder, side) in self.folders.iter().zip(self.sides) {
-            let has_value = side.get(name).is_some_and(|secret| !secret.is_unreadable);
+        for (folder, listing) in self.folders.iter().zip(self.listings) {
+            let has_value = listing.get(name).is_some_and(|secret| !secret.is_unreadable);
             if has_value && self.group(&sources, folder, name).is_none() {
                 sources.push(folder.as_str());
             }
@@ -247,8 +252,8 @@ impl Table<'_> {
     }
 }
 
-fn is_shared(sides: &[Secrets], name: &str) -> bool {
-    sides.iter().filter(|side| side.contains_key(name)).count() > 1
+fn is_shared(listings: &[Secrets], name: &str) -> bool {
+    listings.iter().filter(|listing| listing.contains_key(name)).count() > 1
 }
 
 /// Suggests what to compare a folder with: the same path in other top-level folders, as in

@@ -42,10 +42,12 @@ impl Draft {
             problems: Vec::new(),
             warnings: Vec::new(),
         };
-        for (key, index) in form {
-            // No secret has the index 0, so an invalid one shows up as a conflict.
+
+        // Each `seen:NAME` field holds the secret's version index from when the page was loaded.
+        for (key, value) in form {
             if let Some(name) = key.strip_prefix("seen:") {
-                draft.seen.insert(name.to_owned(), index.parse().unwrap_or(0));
+                // No secret has the index 0, so an invalid index shows up as a conflict.
+                draft.seen.insert(name.to_owned(), value.parse().unwrap_or(0));
             }
         }
 
@@ -61,15 +63,16 @@ impl Draft {
     /// Adds the edits from the table, whose fields are named `set:NAME`, `add:NAME` and
     /// `remove:NAME`.
     fn add_rows(&mut self, form: &Pairs) {
-        let mut new_rows = 0;
+        // Problems refer to a new row by its position, because its name may be missing or invalid.
+        let mut new_row_number = 0;
         for (key, value) in form {
             let Some((action, name)) = key.split_once(':') else { continue };
             let name = name.trim();
             if action == "add" {
-                new_rows += 1;
+                new_row_number += 1;
             }
 
-            let value = match action {
+            let new_value = match action {
                 "add" if self.seen.contains_key(name) => {
                     self.problems.push(format!("{name} already exists. Edit its row instead."));
                     continue;
@@ -78,8 +81,8 @@ impl Draft {
                 "remove" => None,
                 _ => continue,
             };
-            if let Err(reason) = self.insert(name, Edit { value, line: None }) {
-                self.problems.push(format!("In new row {new_rows}, {reason}."));
+            if let Err(reason) = self.insert(name, Edit { value: new_value, line: None }) {
+                self.problems.push(format!("In new row {new_row_number}, {reason}."));
             }
         }
     }

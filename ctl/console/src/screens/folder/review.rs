@@ -92,7 +92,9 @@ impl Review {
         let shows_values = values_of(form, "show").next().is_some();
 
         let secrets = look_up(cluster, &folder, edits.keys()).await?;
-        // Read a current value only to compare it with a new one, or to show it.
+
+        // Every read is audited, so read a current value only to compare it with a new one, or to
+        // show it. A secret that is unreadable or has no current version has no value to read.
         let compared = edits
             .iter()
             .filter(|(_, edit)| edit.value.is_some() || shows_values)
@@ -120,12 +122,15 @@ impl Review {
         }
 
         review.draft.warnings.extend_from_slice(&review.batch.warnings);
+        // Real changes come first. Within each group, the table's edits, which have no line,
+        // precede those of the pasted file.
         review.rows.sort_by_key(|row| (row.is_unchanged, row.line));
         Ok(review)
     }
 
     /// Adds an edit to the batch and to the rows, or to the problems if someone else has changed
-    /// the secret in the meantime.
+    /// the secret in the meantime. `secret` is `None` if it does not exist, and `current` is its
+    /// value if that was read.
     fn add(
         &mut self,
         name: String,

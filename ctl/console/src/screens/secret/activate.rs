@@ -92,10 +92,14 @@ pub(super) async fn submit(
 }
 
 /// Makes the form's version current, unless another one has become current in the meantime.
+///
+/// That check is not atomic with the change: it catches a stale form, but not a change made between
+/// the two calls. A request without `current` skips the check, and is never treated as a rollback.
 async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleError> {
     if let Some(expected) = form.current {
         let v1::Secret { current, rollback_target, .. } = form.target.inspect(cluster).await?;
-        // The version itself is already current if the form was submitted twice.
+
+        // If the form was submitted twice, its version is already current, which is no conflict.
         if current != expected && current != form.version {
             let text = format!("Version {current} became current after you opened this form.");
             return Err(Status::aborted(text).into());
@@ -117,6 +121,7 @@ async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleEr
     let request = v1::ActivateSecretsRequest {
         force: false,
         values: vec![v1::ActivateSecret { reference, version }],
+        // With 0 canaries, every task gets the version without a trial.
         canary: form.canaries.unwrap_or(0).into(),
     };
     call_for!(cluster, form.target.kind, activate(request)).map(drop)
@@ -151,21 +156,23 @@ async fn finish(
     }
 }
 
-/// Renders a version's page. What it offers to do depends on `requested` and the version's state.
+/// Renders a version's page, with `error` if its form has just failed. A deleted version can only
+/// be undeleted. Otherwise, unless `requested` is `View`, the page offers the action that would
+/// make or keep the version current.
 async fn page(
     cluster: &Cluster,
     form: &VersionForm,
     requested: Intent,
     error: Option<&ConsoleError>,
 ) -> Result<Page, ConsoleError> {
-    let value = form.target.inspect(cluster).await?;
+    let secret = form.target.inspect(cluster).await?;
     let number = form.version;
-    let target = Target::of(form.target.kind, &value);
-    let canary = running_canary(&value);
-    let version = find_version(&value, number)
+    let target = Target::of(form.target.kind, &secret);
+    let canary = running_canary(&secret);
+    let version = find_version(&secret, number)
         .ok_or_else(|| Status::not_found(format!("{} has no version {number}.", target.name)))?;
 
-    let intent = match number.cmp(&value.current) {
+    let intent = match number.cmp(&secret.current) {
         _ if has_label(version, DELETED) => Intent::Undelete,
         _ if requested == Intent::View => Intent::View,
         Ordering::Equal if canary.is_some() => Intent::AbortCanary,
@@ -174,7 +181,7 @@ async fn page(
         Ordering::Greater => Intent::Activate,
     };
 
-    let failed_canary = value
+    let failed_canary = secret
         .canary
         .as_ref()
         .filter(|canary| canary.version == number && canary.state() == v1::CanaryState::Failed);
@@ -184,7 +191,7 @@ async fn page(
         title: intent.title(number),
         intent,
         number,
-        current: value.current,
+        current: secret.current,
         created: Moment::new(cluster.now(), version.created_at),
         canary,
         can_start_canary: canary.is_none() && has_label(version, "pending"),

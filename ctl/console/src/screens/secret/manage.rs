@@ -213,7 +213,8 @@ pub(super) async fn set_expiry(
     let page = expiry_page(&secret, form.expires.clone());
 
     // A duration counts from the cluster's time, not from this machine's clock.
-    let now = Timestamp::from_nanos(Permissions::load(&cluster).await?.caller.now.unsigned_abs());
+    let caller = Permissions::load(&cluster).await?.caller;
+    let now = Timestamp::from_nanos(caller.now.unsigned_abs());
     let date = match form.expires.trim() {
         // A date of 0 removes the expiry.
         "" | "never" => 0,

@@ -94,17 +94,19 @@ async fn read_secret(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
 
 /// Reads a config's current value, which comes with its metadata: configs have no `Read` call.
 async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainValue, ConsoleError> {
-    let value = form.target.inspect(cluster).await?;
-    let name = value.spec().name.clone();
-    if !form.version.is_empty() && form.version != value.current.to_string() {
+    let config = form.target.inspect(cluster).await?;
+    let name = config.spec().name.clone();
+
+    // An empty version asks for the current one.
+    if !form.version.is_empty() && form.version != config.current.to_string() {
         return Err(ConsoleError::invalid("Only the current version of a config can be read."));
     }
 
     // Without the permission, the cluster leaves the data out instead of refusing the call. Only a
     // Consul key can really be empty.
-    if value.data.is_empty() {
-        let is_key = name.starts_with(coffer_core::name::CONSUL_FOLDER);
-        let subject = if is_key { "This key is empty, or you" } else { "You" };
+    if config.data.is_empty() {
+        let is_consul_key = name.starts_with(coffer_core::name::CONSUL_FOLDER);
+        let subject = if is_consul_key { "This key is empty, or you" } else { "You" };
         let text =
             format!("{subject} need the 'read' permission on config {name} to see its value.");
         return Err(Status::permission_denied(text).into());
@@ -112,9 +114,9 @@ async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
 
     Ok(v1::PlainValue {
         name,
-        number: value.current,
-        version_index: value.version_index,
-        is_object: find_version(&value, value.current).is_some_and(|version| version.is_object),
-        value: value.data,
+        number: config.current,
+        version_index: config.version_index,
+        is_object: find_version(&config, config.current).is_some_and(|version| version.is_object),
+        value: config.data,
     })
 }

@@ -103,29 +103,30 @@ fn has_fields(value: &v1::Secret) -> bool {
 /// Adds the form's value as a new version, and delivers it as the form says.
 async fn rotate(
     cluster: &Cluster,
-    value: &v1::Secret,
+    secret: &v1::Secret,
     form: &ValueForm,
 ) -> Result<(), ConsoleError> {
-    if form.source == Source::Generate && value.rotation.is_some() {
+    if form.source == Source::Generate && secret.rotation.is_some() {
         // Programs would get a password that their server has never seen.
         let text = "This secret has a schedule, which generates its passwords. Start a round.";
         return Err(ConsoleError::invalid(text));
     }
-    if has_fields(value) && !form.is_object() {
+    if has_fields(secret) && !form.is_object() {
         return Err(ConsoleError::invalid("This value has fields. Name the field to change."));
     }
 
     let version = v1::NewVersion {
-        reference: value.id.clone(),
+        reference: secret.id.clone(),
         value: form.bytes(cluster)?,
-        expected: form.expected.unwrap_or(value.version_index),
+        expected: form.expected.unwrap_or(secret.version_index),
         is_object: form.is_object(),
         expires: form.expiry(cluster)?,
     };
 
-    // After a double click, the first request has already made this value current. Do not report
-    // the second as unchanged: its request ID identifies it as a repeat.
-    let is_form_current = version.expected == value.version_index;
+    // The form is stale if the secret has changed since it was shown, as it has for the second
+    // request of a double click. That request must not be skipped as "unchanged": the cluster
+    // recognizes it as a repeat by its request ID.
+    let is_form_stale = version.expected != secret.version_index;
     let request = v1::RotateSecretsRequest {
         batch: None,
         force: false,
@@ -134,8 +135,8 @@ async fn rotate(
         label: String::new(),
         request_id: form.request_id(),
         canary: if form.delivery == Delivery::Canary { form.canaries() } else { 0 },
-        only_changed: is_form_current && form.delivery != Delivery::Pending,
-        merge: has_fields(value),
+        only_changed: !is_form_stale && form.delivery != Delivery::Pending,
+        merge: has_fields(secret),
     };
 
     // The number 0 means that no version was added.
