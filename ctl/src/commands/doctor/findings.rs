@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Finding;
-use super::flushes::{FLUSH_TIMEOUT, FlushLatency};
+use super::flushes::FlushLatency;
 use super::probe::{FileInfo, Limit, PortStatus, ProbeError};
 
 /// The oldest supported kernel.
@@ -218,14 +218,13 @@ pub(super) fn file_system(kind: Option<&str>) -> Finding {
 /// Grades the state directory's disk by how long its flushes take.
 pub(super) fn flush(latency: Result<FlushLatency, ProbeError>) -> Finding {
     let check = "flush";
-    let FlushLatency { median, longest } = match latency {
+    let FlushLatency { median, longest, has_hung } = match latency {
         Err(error) => return unchecked(check, error),
         Ok(latency) => latency,
     };
 
-    if longest >= FLUSH_TIMEOUT {
-        let secs = FLUSH_TIMEOUT.as_secs();
-        let message = format!("no flush completed within {secs} s: the disk is not responding");
+    if has_hung {
+        let message = format!("a flush hung for {longest:.1?}: the disk is not responding");
         let hint = "check dmesg for disk errors; cofferd will also block on this disk";
         return Finding::bad(check, message, hint);
     }
@@ -298,6 +297,7 @@ pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Fin
             format!("{name} is accessible to other users ({mode:04o}), which cofferd rejects");
         return Finding::bad(check, message, format!("chmod 0700 {name}"));
     }
+    // Root runs the usual daemon, and the current user may run a rootless one.
     if entry.uid != 0 && !entry.is_ours {
         let message = format!("{name} belongs to user {}", entry.uid);
         return Finding::bad(check, message, format!("chown root: {name}"));
@@ -425,7 +425,7 @@ mod tests {
         }
         let latency = |ms| {
             let latency = Duration::from_millis(ms);
-            Ok(FlushLatency { median: latency, longest: latency })
+            Ok(FlushLatency { median: latency, longest: latency, has_hung: ms >= 5_000 })
         };
         assert_finding(flush(latency(1)), Grade::Fine, "1.0ms");
         assert_finding(flush(latency(30)), Grade::Poor, "30.0ms");

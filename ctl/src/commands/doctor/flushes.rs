@@ -20,15 +20,20 @@ const FLUSHES: usize = 20;
 /// The number of bytes written before each flush. It matches the Raft log's smallest write.
 const FLUSH_BYTES: usize = 4_096;
 /// The time limit for the whole measurement.
-pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// A flush counts as hung if it has been running for this long when the measurement times out. On a
+/// disk that is merely slow, the last flush has usually only just begun.
+const FLUSH_HUNG: Duration = Duration::from_secs(2);
 /// The prefix that the child prints on failure, followed by an errno.
 const FAILED: &str = "failed ";
 
-/// The median and maximum flush latency. Both are `FLUSH_TIMEOUT` if no flush completed.
+/// The median and maximum flush latency, including the time spent on an unfinished flush.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FlushLatency {
     pub(super) median: Duration,
     pub(super) longest: Duration,
+    /// Whether no flush completed, or the disk stopped responding after some did.
+    pub(super) has_hung: bool,
 }
 
 /// Times flushes on the disk that holds, or would hold, the state directory.
@@ -48,28 +53,34 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
 
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     let mut latencies = Vec::new();
-    let has_finished = loop {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        match receiver.recv_timeout(remaining) {
+    // The child prints a line after each flush, so the wait for a line is the time spent flushing.
+    let unfinished = loop {
+        let flush_start = Instant::now();
+        match receiver.recv_timeout(deadline.saturating_duration_since(flush_start)) {
             Ok(line) => latencies.push(parse(&line)?),
-            Err(mpsc::RecvTimeoutError::Timeout) => break false,
-            Err(mpsc::RecvTimeoutError::Disconnected) => break true,
+            Err(mpsc::RecvTimeoutError::Timeout) => break Some(flush_start.elapsed()),
+            Err(mpsc::RecvTimeoutError::Disconnected) => break None,
         }
     };
 
-    if has_finished {
+    if unfinished.is_none() {
         child.wait()?;
     } else {
         // Do not wait for the child, which cannot exit until the disk responds.
         child.kill()?;
     }
-    Ok(summarize(latencies))
+    Ok(summarize(latencies, unfinished))
 }
 
-fn summarize(mut latencies: Vec<Duration>) -> FlushLatency {
+/// Summarizes the completed flushes. `unfinished` is how long the next one had been running, if the
+/// measurement timed out.
+fn summarize(mut latencies: Vec<Duration>, unfinished: Option<Duration>) -> FlushLatency {
+    let has_hung = latencies.is_empty() || unfinished.is_some_and(|elapsed| elapsed >= FLUSH_HUNG);
+
+    latencies.extend(unfinished);
     latencies.sort_unstable();
     let median = latencies.get(latencies.len() / 2).copied().unwrap_or(FLUSH_TIMEOUT);
-    FlushLatency { median, longest: latencies.last().copied().unwrap_or(FLUSH_TIMEOUT) }
+    FlushLatency { median, longest: latencies.last().copied().unwrap_or(FLUSH_TIMEOUT), has_hung }
 }
 
 fn parse(line: &str) -> io::Result<Duration> {
@@ -118,8 +129,8 @@ mod tests {
     fn reports_median_and_maximum_latency() {
         let ms = Duration::from_millis;
         let median_and_longest = |latencies: &[u64]| {
-            let FlushLatency { median, longest } =
-                summarize(latencies.iter().copied().map(ms).collect());
+            let FlushLatency { median, longest, .. } =
+                summarize(latencies.iter().copied().map(ms).collect(), None);
             (median, longest)
         };
         assert_eq!(median_and_longest(&[9, 1, 2]), (ms(2), ms(9)));
@@ -127,5 +138,13 @@ mod tests {
         assert_eq!(parse("1500").unwrap(), Duration::from_nanos(1_500));
         assert_eq!(parse("failed 13").unwrap_err().kind(), io::ErrorKind::PermissionDenied);
         parse("").unwrap_err();
+    }
+
+    #[test]
+    fn hang_after_fast_flushes_is_reported() {
+        let ms = Duration::from_millis;
+        let hung = summarize(vec![ms(1); 3], Some(ms(4_997)));
+        assert_eq!(hung, FlushLatency { median: ms(1), longest: ms(4_997), has_hung: true });
+        assert!(!summarize(vec![ms(300); 16], Some(ms(200))).has_hung);
     }
 }
