@@ -111,6 +111,7 @@ fn run_checks(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
 }
 
 /// Checks that Docker can give containers variables, if Docker or the daemon is set up for that.
+/// Returns `None` if there is no daemon, or if neither is set up.
 async fn check_runtime(host: &Host) -> Option<Finding> {
     const CHECK: &str = "docker runtime";
     const HINT: &str = "run as root: coffer volume setup-docker";

@@ -40,7 +40,8 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     let format = LineFormat::parse(args.format.as_deref())?;
 
     let client = Client::connect(host).await?;
-    // With `--no-follow`, stop at the index that the log has now.
+    // With `--no-follow`, stop at the index that the log has now. There is nothing to print
+    // if the range starts after it.
     let end_index = if args.no_follow { Some(client.index().await?) } else { None };
     if span.after.zip(end_index).is_some_and(|(after, end)| after >= end) {
         return Ok(());

@@ -67,8 +67,8 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
         return seal(&client, &names, &recipients, &out::unbuffered()?).await;
     };
     let file = private_file::create(path)?;
-    let sealed = seal(&client, &names, &recipients, &file).await;
-    if let Err(failure) = sealed.and_then(|()| Ok(file.sync_all()?)) {
+    let result = seal(&client, &names, &recipients, &file).await;
+    if let Err(failure) = result.and_then(|()| Ok(file.sync_all()?)) {
         // Report why the export failed, even if its partial file cannot be removed.
         fs::remove_file(path).ok();
         return Err(failure);
@@ -112,14 +112,15 @@ async fn seal(
     let mut archive = Encryptor::with_recipients(recipients)?.wrap_output(file)?;
 
     let mut exported = BTreeSet::new();
-    let mut has_objects = false;
-    // Each batch has as many of the remaining secrets as fit in one response.
+    let mut has_fields = false;
+    // Each batch has as many of the remaining secrets as fit in one response, in order. A duplicate
+    // is an error, so the size of `exported` is also the index of the next name.
     while exported.len() < names.len() {
         for secret in client.read_batch(&names[exported.len()..]).await? {
             if !exported.insert(secret.name.folded()) {
                 return Err(ExportError::Twice(secret.name.as_str().to_owned()).into());
             }
-            has_objects |= secret.is_object;
+            has_fields |= secret.is_object;
             append(&mut archive, &secret)?;
         }
     }
@@ -129,10 +130,10 @@ async fn seal(
     archive.finish()?;
 
     warn_about_name_clashes(&exported);
-    if has_objects {
-        out::error_line(
-            "secrets with fields were exported as JSON; restore them with 'coffer secret create --json'",
-        );
+    if has_fields {
+        let text = "secrets with fields were exported as JSON; \
+                    restore them with 'coffer secret create --json'";
+        out::error_line(text);
     }
     Ok(())
 }

@@ -69,8 +69,9 @@ pub(crate) async fn run(host: &Host, args: ExposureArgs) -> Result<(), Failure> 
                 out::progress("This deletes the case's report, and what it froze works again.")?;
             }
             confirm::proceed(host, yes, "a case cannot be brought back")?;
-            let response =
-                Client::connect(host).await?.change_case(request(Change::Remove, &case)).await?;
+
+            let client = Client::connect(host).await?;
+            let response = client.change_case(request(Change::Remove, &case)).await?;
             Ok(out::line(format_args!("case:{}", response.case))?)
         }
     }
@@ -121,17 +122,19 @@ async fn show(host: &Host, args: ExposureArgs) -> Result<(), Failure> {
 
 /// Shows what will stop working, and opens the case.
 async fn open(host: &Host, request: ChangeCaseRequest, yes: bool) -> Result<(), Failure> {
-    let before =
+    // The preview does not need to know which versions the subject has read.
+    let preview =
         Client::connect(host).await?.exposure(&request.subject, request.since, false).await?;
 
     let mut effects = Page::for_stdout();
-    if !before.cut.is_empty() {
-        effects.entry(Tone::Plain, "", &format!("This {}.", before.cut));
+    // `cut` says how the case takes the subject's access away, as in "suspends bob".
+    if !preview.cut.is_empty() {
+        effects.entry(Tone::Plain, "", &format!("This {}.", preview.cut));
     }
     let credentials = [CreationKind::Credential, CreationKind::JoinToken];
-    append_active(&mut effects, "These stop working:", &before.items, &credentials);
+    append_active(&mut effects, "These stop working:", &preview.items, &credentials);
     let heading = "These keep running, but get no new versions until someone adopts them:";
-    append_active(&mut effects, heading, &before.items, &[CreationKind::Workload]);
+    append_active(&mut effects, heading, &preview.items, &[CreationKind::Workload]);
 
     if !effects.as_str().is_empty() {
         effects.line(Tone::Plain, "");

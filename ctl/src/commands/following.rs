@@ -17,6 +17,7 @@ pub(super) async fn follow(
     args: &FolderArgs,
 ) -> Result<(), Failure> {
     let TaskSpec { environment, grants, .. } = task;
+    // If names are fixed, those of these folders were recorded earlier and must not be added to.
     let mut already_fixed = environment.folders.clone();
     if !args.folders.is_empty() {
         environment.folders.clone_from(&args.folders);
@@ -34,7 +35,8 @@ pub(super) async fn follow(
     }
     environment.allowed.extend(args.allow.iter().cloned());
 
-    // Passing `--fixed-names`, with either value, forgets the names that were recorded earlier.
+    // Without `--fixed-names`, the names stay fixed if they were. Passing it, with either value,
+    // forgets the names that were recorded earlier.
     let should_fix = args.fixed_names.unwrap_or(!environment.fixed_names.is_empty());
     if args.fixed_names.is_some() {
         environment.fixed_names.clear();

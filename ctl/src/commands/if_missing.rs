@@ -51,7 +51,8 @@ impl IfMissing {
         let differences = existing.differences();
         if !differences.is_empty() {
             return Err(Failure::new(format_args!(
-                "{what} already exists, but differs in: {}. Nothing was changed: update or remove it",
+                "{what} already exists, but differs in: {}. \
+                 Nothing was changed: update or remove it",
                 differences.join(", ")
             )));
         }
@@ -106,31 +107,35 @@ pub(super) fn compare_specs(
     stored: &ServiceSpec,
     requested: &ServiceSpec,
 ) -> Vec<(&'static str, bool)> {
-    let old = without_derived_settings(stored);
-    let mut new = without_derived_settings(requested);
+    // Read these first, since they depend on derived settings. Only whether names are fixed is
+    // compared, because the names themselves depend on when the object was created.
+    let has_fixed_names = |spec: &ServiceSpec| !spec.task.environment.fixed_names.is_empty();
+    let has_same_fixing = has_fixed_names(stored) == has_fixed_names(requested);
+    let has_several_field_sources = stored.task.environment.field_sources.len() > 1;
+
+    let stored = without_derived_settings(stored);
+    let mut requested = without_derived_settings(requested);
 
     // The order matters if several objects supply fields, because a later one overrides the others.
-    let has_same_files = if stored.task.environment.field_sources.len() > 1 {
-        old.task.grants == new.task.grants
+    let has_same_grants = if has_several_field_sources {
+        stored.task.grants == requested.task.grants
     } else {
-        is_same_set(&old.task.grants, &new.task.grants)
+        is_same_set(&stored.task.grants, &requested.task.grants)
     };
-    let has_same_environment = old.task.environment == new.task.environment
-        && stored.task.environment.fixed_names.is_empty()
-            == requested.task.environment.fixed_names.is_empty();
-    let has_same_placement = old.placement == new.placement;
+    let has_same_environment = stored.task.environment == requested.task.environment;
+    let has_same_placement = stored.placement == requested.placement;
 
     // Make those three groups equal, so that the last comparison covers only the other settings.
-    let new_task = Arc::make_mut(&mut new.task);
-    new_task.grants.clone_from(&old.task.grants);
-    new_task.environment.clone_from(&old.task.environment);
-    new.placement.clone_from(&old.placement);
+    let task = Arc::make_mut(&mut requested.task);
+    task.grants.clone_from(&stored.task.grants);
+    task.environment.clone_from(&stored.task.environment);
+    requested.placement.clone_from(&stored.placement);
 
     vec![
-        ("secrets or configs", has_same_files),
-        ("folders or variables", has_same_environment),
+        ("secrets or configs", has_same_grants),
+        ("folders or variables", has_same_environment && has_same_fixing),
         ("placement", has_same_placement),
-        ("other settings", old == new),
+        ("other settings", stored == requested),
     ]
 }
 

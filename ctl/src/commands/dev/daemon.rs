@@ -42,7 +42,7 @@ pub(super) struct Daemon {
 
 impl Daemon {
     /// Starts the daemon in its own process group. Ctrl-C then reaches only this process, which can
-    /// stop the daemon cleanly.
+    /// stop the daemon cleanly. Without FUSE, the daemon delivers files through tmpfs.
     pub(super) fn start(binary: &Path, dev_dir: &DevDir, has_fuse: bool) -> Result<Self, DevError> {
         let start_error = |error: io::Error| DevError::Start {
             binary: binary.to_owned(),
@@ -52,6 +52,7 @@ impl Daemon {
 
         let mut command = Command::new(binary);
         command.arg("--state-dir").arg(dev_dir.state_dir()).arg("--run-dir").arg(dev_dir.run_dir());
+        // With port 0, the kernel chooses one that a real daemon is not using.
         command.args(["--listen-addr", "127.0.0.1:0", "--log-level", "warn"]);
         if !has_fuse {
             command.args(["--delivery", "tmpfs"]);

@@ -22,12 +22,16 @@ pub(super) async fn add(host: &Host, dev_dir: &DevDir) -> io::Result<()> {
     let home = dev_dir.root().join("samples");
     fs::create_dir(&home)?;
     let log = home.join("log");
+
     // Let the kernel choose a free port for the API, and release it at once.
-    let api = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+    let api_addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
 
     let mut shell = Command::new("/bin/sh");
+    // The script gets this program as `$0`, the socket as `$1` and the API's address as `$2`.
     shell.args(["-c", include_str!("samples.sh")]).arg(std::env::current_exe()?);
-    shell.args([host.to_string(), api.to_string()]).current_dir(&home).process_group(0);
+    shell.args([host.to_string(), api_addr.to_string()]);
+    // In a process group of its own, the script can be killed together with its children.
+    shell.current_dir(&home).process_group(0);
     shell.env_clear().env("HOME", &home).envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create_new(&log)?);
 
@@ -45,6 +49,8 @@ pub(super) async fn add(host: &Host, dev_dir: &DevDir) -> io::Result<()> {
     if status.success() {
         return Ok(());
     }
+
+    // The script stops at its first error, so its last line explains the failure.
     let reason = errors.lines().last().map_or_else(|| status.to_string(), str::to_owned);
     Err(io::Error::other(reason))
 }

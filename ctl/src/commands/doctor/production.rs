@@ -16,11 +16,12 @@ const NAMES_SHOWN: usize = 5;
 /// Runs every check. Those named in `ignored` are listed, but do not count.
 pub(super) async fn check(host: &Host, ignored: &[String]) -> Result<Vec<Finding>, Failure> {
     let client = Client::connect(host).await?;
-    // Anyone else would get filtered lists, and a clean result that means nothing.
+
+    // A caller who cannot see everything would get filtered lists, and a misleading clean result.
     if !client.can_i((Verb::See, Kind::Access, "*"), None).await?.allowed {
-        return Err(Failure::new(
-            "these checks must see the whole cluster: run them as root on a manager, or as an auditor over '*'",
-        ));
+        let text = "these checks must see the whole cluster: run them as root on a manager, \
+                    or as an auditor over '*'";
+        return Err(Failure::new(text));
     }
 
     let status = client.status().await?;

@@ -132,6 +132,7 @@ pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Fa
         })?);
     }
 
+    // The other formats have only rows, so the notes are printed separately.
     report.notes.iter().for_each(|note| out::notice("note: ", note));
     let rows = report.items.iter().map(|item| {
         plain_row(vec![
@@ -154,6 +155,7 @@ pub(super) fn page(report: &Report) -> Page {
     let mut page = Page::for_stdout();
     append_header(&mut page, report);
 
+    // Creations share one group, because each shows its own reason.
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for item in &report.items {
         let reason = item.reason.as_str();
@@ -188,6 +190,7 @@ fn append_header(page: &mut Page, report: &Report) {
     page.entry(Tone::Plain, "Subject: ", subject.trim_end());
     let time = human::rfc3339_seconds(report.at);
     page.entry(Tone::Plain, "Cluster: ", &format!("{}, as of {time}", report.cluster_id));
+    // `cut` describes what opening a case would do, and is empty once the subject has no access.
     if !report.cut.is_empty() {
         page.entry(Tone::Warning, "Access:  ", "not cut off yet");
     }
@@ -294,6 +297,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
         return append_case_steps(page, case, &open);
     }
 
+    // There is no case yet, or it was closed before these items were exposed.
     let mut command = format!("exposure open {}", quoted(&report.subject));
     if report.since != 0 {
         command = format!("{command} --since {}", human::rfc3339_seconds(report.since));
@@ -318,13 +322,15 @@ fn append_case_steps(page: &mut Page, case: &ExposureCase, open: &[&Item]) {
     let kinds: Vec<_> = open.iter().map(|item| item.kind()).collect();
     let steps: Vec<_> = open.iter().map(|item| item.next_step()).collect();
 
-    // These come first, because they could pass the new values on to the subject.
+    // Creations, configs and cluster keys come first, because they could pass the new values on to
+    // the subject.
     if kinds.contains(&ItemKind::Creation) {
         let text = "First review what the subject created. Remove each item, or keep it:";
         append_step(page, text, &format!("exposure adopt {case} ITEM"));
     }
     if kinds.contains(&ItemKind::Config) {
-        let text = "Check that the subject has planted nothing in each config or variable, and confirm that:";
+        let text = "Check that the subject has planted nothing in each config or variable, \
+                    and confirm that:";
         append_step(page, text, &confirm);
     }
     if kinds.contains(&ItemKind::Key) {

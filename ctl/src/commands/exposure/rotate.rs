@@ -67,29 +67,30 @@ async fn follow(
 ) -> Result<(), Failure> {
     let started = Instant::now();
     let mut progress = ProgressLine::on_stdout();
-    // When each round began to wait or fail, until that has been reported.
-    let mut problems = BTreeMap::new();
+    // When each round began to wait or fail, by item name. The time becomes `None` once the problem
+    // has been reported.
+    let mut stuck_since = BTreeMap::new();
 
     loop {
         let report = client.exposure(case, None, false).await?;
         let mut rotating: Vec<_> = report.items.iter().filter(|item| item.is_rotating).collect();
         rotating.retain(|item| args.items.iter().any(|pattern| matches_item(pattern, &item.name)));
         if rotating.is_empty() {
+            // Erase the progress line before printing the result.
             drop(progress);
             return Ok(report::print_progress(&report)?);
         }
 
         if started.elapsed() > Duration::from_nanos(args.timeout) {
-            return Err(Failure::new(format_args!(
-                "the rounds have not finished, and go on in the background. See: coffer exposure {case}"
-            )));
+            let text = "the rounds have not finished, and go on in the background";
+            return Err(Failure::new(format_args!("{text}. See: coffer exposure {case}")));
         }
 
         let names = report::names(rotating.iter().copied(), ROUNDS_SHOWN);
         progress.show(&format!("Waiting for the rounds of {names}"))?;
 
         // Report one round at a time, because the others may move on during the question.
-        if let Some(item) = next_stuck(&rotating, &mut problems, args.force) {
+        if let Some(item) = next_stuck(&rotating, &mut stuck_since, args.force) {
             out::notice(&format!("{}: ", item.name), &item.round_problem);
 
             // The spinner must not draw over the question.

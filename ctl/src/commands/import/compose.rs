@@ -194,6 +194,8 @@ fn choose(args: &ImportComposeArgs, project: &Project) -> Result<Choices, Failur
 }
 
 /// Compares the values that move with the folder. Returns the change to it, and the report.
+/// Fails if a stored value differs and `--rotate` was not passed. `paths` has every path that the
+/// app needs, including those of earlier imports.
 async fn compare(
     client: &Client,
     args: &ImportComposeArgs,
@@ -206,8 +208,9 @@ async fn compare(
 
     refuse_dangling(folder, paths.iter().copied().filter(|path| !exists(path)), plan)?;
 
-    let stored =
-        read_current(client, folder, plan.moved().filter(|entry| exists(&entry.path))).await?;
+    let already_stored = plan.moved().filter(|entry| exists(&entry.path));
+    let stored = read_current(client, folder, already_stored).await?;
+
     let uses = config::uses(&plan.config);
     let mut batch = Batch::new(folder.as_str());
     let mut report = Report::default();
@@ -237,7 +240,9 @@ async fn compare(
 
     if !differing.is_empty() && !args.rotate {
         return Err(Failure::new(format_args!(
-            "{folder} has other values for {}, so nothing was changed. To replace them, pass --rotate. On a second host, copy the first host's env files instead",
+            "{folder} has other values for {}, so nothing was changed. \
+             To replace them, pass --rotate. On a second host, \
+             copy the first host's env files instead",
             truncated_list(&differing, NAMES_SHOWN)
         )));
     }
@@ -379,7 +384,7 @@ fn describe(plan: &Plan<'_>, choices: &Choices, volume: &AppVolume) -> String {
 }
 
 fn next_steps(plan: &Plan<'_>, folder: &Folder) -> String {
-    let command = plan.project.command(true);
+    let command = plan.project.command(&plan.project.files_with_override());
     let mut lines = vec![
         format!("\nThe app's values are in {folder}. Use this command from now on:"),
         format!("  {command} up -d"),
@@ -411,7 +416,7 @@ impl Rewrite {
             project.compose.require_builds()?;
         }
 
-        let edits = plan.edits().chain(plan.renewals()).chain(project.compose_file_edit(true));
+        let edits = plan.edits().chain(plan.renewals()).chain(project.edit_to_add_override());
         let texts = project.edited(edits);
         let override_text = choices.render(config, volume);
         let expected = project.config_with(&texts, Some(&override_text))?.ok_or_else(|| {
@@ -424,13 +429,14 @@ impl Rewrite {
     fn apply(&self, project: &Project, choices: &Choices) -> Result<(), Failure> {
         project.env_files.iter().try_for_each(env_file::EnvFile::require_unchanged)?;
 
-        // New files take their owner and mode from the Compose file. For the others, nothing is read
-        // again here, because the directory's owner could have swapped a file.
-        let model = project.files[0].metadata().map_err(Failure::startup)?;
+        // New files take their owner and mode from the Compose file. Existing env files keep the
+        // metadata that was read with them, because the directory's owner could have swapped a file
+        // since then.
+        let compose_metadata = project.files[0].metadata().map_err(Failure::startup)?;
         let override_path = project.override_path();
         let mut changes = vec![Change {
             path: &override_path,
-            metadata: &model,
+            metadata: &compose_metadata,
             old: choices.text.as_deref(),
             new: &self.override_text,
         }];
@@ -438,7 +444,7 @@ impl Rewrite {
             if file.text != *text {
                 // Only a file that does not exist yet has no metadata.
                 let old = file.metadata.as_ref().map(|_| file.text.as_str());
-                let metadata = file.metadata.as_ref().unwrap_or(&model);
+                let metadata = file.metadata.as_ref().unwrap_or(&compose_metadata);
                 changes.push(Change { path: &file.path, metadata, old, new: text });
             }
         }
@@ -446,9 +452,10 @@ impl Rewrite {
         for change in changes.iter().filter(|change| change.old != Some(change.new)) {
             env_file::write(change.path, change.new, change.metadata)?;
         }
-        let actual =
-            project.config_as_used().map(|config| config::filled(&config, &BTreeMap::new()));
-        if actual.as_ref() == Some(&self.expected) {
+
+        // With no values, `filled` only normalizes the configuration, as it did for `expected`.
+        let actual = project.config_as_used();
+        if actual.is_some_and(|actual| config::filled(&actual, &BTreeMap::new()) == self.expected) {
             return Ok(());
         }
 
@@ -459,8 +466,8 @@ impl Rewrite {
                 None => drop(fs::remove_file(change.path)),
             }
         }
-        Err(Failure::new(
-            "Compose did not read the new files as expected, so the old ones are back. Name the app's files with -f and --env-file, and try again",
-        ))
+        let text = "Compose did not read the new files as expected, so the old ones are back. \
+                    Name the app's files with -f and --env-file, and try again";
+        Err(Failure::new(text))
     }
 }

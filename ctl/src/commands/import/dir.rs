@@ -103,32 +103,28 @@ fn is_hidden(path: &Path) -> bool {
 /// Opens a regular file in the directory. Symlinks are followed if they stay inside the directory,
 /// because mounted secret volumes often consist of such links.
 fn open(dir: &File, name: &OsStr) -> Result<File, EntryError> {
+    use EntryError::{Failed, Skipped};
+
     if is_hidden(Path::new(name)) {
-        return Err(EntryError::Skipped("a hidden file"));
+        return Err(Skipped("a hidden file"));
     }
 
     // Use `NONBLOCK` so that a FIFO without a writer does not hang the open.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = match open_beneath(dir, name, flags) {
         Ok(file) => file,
-        Err(Errno::XDEV) => {
-            return Err(EntryError::Skipped("a symlink that points outside the directory"));
-        }
+        Err(Errno::XDEV) => return Err(Skipped("a symlink that points outside the directory")),
         // Linux and macOS report a socket with different errors.
-        Err(Errno::NXIO | Errno::OPNOTSUPP) => {
-            return Err(EntryError::Skipped("not a regular file"));
-        }
-        Err(error) => return Err(EntryError::Failed(os_error(&io::Error::from(error)))),
+        Err(Errno::NXIO | Errno::OPNOTSUPP) => return Err(Skipped("not a regular file")),
+        Err(error) => return Err(Failed(os_error(&io::Error::from(error)))),
     };
 
     // Check the open file and not its path, which could have been swapped in the meantime.
     match file.metadata() {
         Ok(metadata) if metadata.is_file() => Ok(file),
-        Ok(metadata) if metadata.is_dir() => {
-            Err(EntryError::Skipped("a directory: import it separately"))
-        }
-        Ok(_) => Err(EntryError::Skipped("not a regular file")),
-        Err(error) => Err(EntryError::Failed(os_error(&error))),
+        Ok(metadata) if metadata.is_dir() => Err(Skipped("a directory: import it separately")),
+        Ok(_) => Err(Skipped("not a regular file")),
+        Err(error) => Err(Failed(os_error(&error))),
     }
 }
 

@@ -51,6 +51,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
         configs.retain(|object| args.names.iter().any(|name| is_named(object, name)));
     }
 
+    // Docker returns the values of configs, so they need no container.
     for mut config in configs {
         let data = std::mem::take(&mut config.data);
         let value = Plaintext::from_bytes(Class::Config, &config.name, data);
@@ -58,10 +59,10 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     }
 
     // Reading a secret takes a container, so do that only for the values that will be stored.
-    let (to_read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(|secret| {
+    let (to_read, without_value): (Vec<_>, Vec<_>) = secrets.into_iter().partition(|secret| {
         secret.blocker.is_none() && target.needs_value(Class::Secret, &secret.name)
     });
-    for secret in others {
+    for secret in without_value {
         import_object(&mut target, Class::Secret, &secret, Ok(Plaintext::none())).await;
     }
     if !to_read.is_empty() {

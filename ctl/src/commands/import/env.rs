@@ -24,7 +24,7 @@ use crate::listing::Format;
 use crate::{out, plaintext};
 
 /// The note for a value that Compose would have expanded.
-const VARIABLE: &str = "'$' was not expanded: check this value";
+const UNEXPANDED_NOTE: &str = "'$' was not expanded: check this value";
 const COMPOSE_HINT: &str = "this file belongs to a Compose app, and a folder's variables never reach ${NAME} in a Compose file. To move the whole app, use 'coffer import compose'.";
 const NAMES_SHOWN: usize = 10;
 
@@ -117,6 +117,7 @@ async fn read_existing(
 
 /// Warns about a prefix, values or a file that may not do what the user expects.
 fn print_warnings(path: &Path, prefix: &str, variables: &[Variable]) {
+    // A prefix such as `prod/shop` probably lacks its final slash, unlike `prod/shop-`.
     if prefix.contains('/') && prefix.ends_with(char::is_alphanumeric) {
         let text = format!("{prefix} is not a folder, because it does not end with '/'");
         out::notice("warning: ", &text);
@@ -129,14 +130,13 @@ fn print_warnings(path: &Path, prefix: &str, variables: &[Variable]) {
         .collect();
     if !with_references.is_empty() {
         let names = truncated_list(&with_references, NAMES_SHOWN);
-        let text = format!(
-            "programs will get the '$' references in {names} as they are. Write these values out with 'coffer secret edit' first."
-        );
-        out::notice("warning: ", &text);
+        let problem = format!("programs will get the '$' references in {names} as they are");
+        let hint = "Write these values out with 'coffer secret edit' first.";
+        out::notice("warning: ", &format!("{problem}. {hint}"));
     }
 
-    let is_file = path != Path::new("-");
-    if is_file && DEFAULT_FILES.iter().any(|name| path.with_file_name(name).exists()) {
+    let is_stdin = path == Path::new("-");
+    if !is_stdin && DEFAULT_FILES.iter().any(|name| path.with_file_name(name).exists()) {
         out::notice("warning: ", COMPOSE_HINT);
     }
 }
@@ -238,7 +238,7 @@ fn add(
 
     let mut notes = Vec::new();
     if content.has_variable {
-        notes.push(VARIABLE.to_owned());
+        notes.push(UNEXPANDED_NOTE.to_owned());
     }
     match variable_for(name) {
         None => notes.push("not a valid variable name".to_owned()),

@@ -30,6 +30,7 @@ impl SecretImport<'_> {
         let exists =
             target.reserve_name(Class::Secret, self.name, self.path).map_err(PathError::Refused)?;
         let client = &target.client;
+        // A new secret has an empty history, whose current version is 0.
         let existing =
             if exists { client.inspect_history(self.name).await? } else { KvMetadata::default() };
 
@@ -51,8 +52,9 @@ impl SecretImport<'_> {
             return Ok(Outcome::Exists.with(detail));
         }
         if target.is_dry_run {
-            return Ok(Outcome::New.with(self.describe_omissions(0)));
+            return Ok(Outcome::New.with(self.describe_omissions(existing.current)));
         }
+        // The histories have diverged, so the source's versions cannot keep their numbers.
         if !can_append {
             return self.rotate(target).await;
         }

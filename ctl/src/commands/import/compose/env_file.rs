@@ -28,7 +28,11 @@ pub(super) struct EnvFile {
 }
 
 /// The text that takes the place of a part of a file.
-pub(super) type Edit = (Range<usize>, Zeroizing<String>);
+#[derive(Clone)]
+pub(super) struct Edit {
+    pub span: Range<usize>,
+    pub text: Zeroizing<String>,
+}
 
 impl EnvFile {
     /// Reads a file. One that does not exist yet is empty.
@@ -85,15 +89,15 @@ impl EnvFile {
     }
 
     pub(super) fn edited(&self, mut edits: Vec<Edit>) -> Zeroizing<String> {
-        edits.sort_by_key(|(range, _)| range.start);
+        edits.sort_by_key(|edit| edit.span.start);
 
         // Growing would leave a copy in memory.
-        let added: usize = edits.iter().map(|(_, text)| text.len()).sum();
+        let added: usize = edits.iter().map(|edit| edit.text.len()).sum();
         let mut edited = Zeroizing::new(String::with_capacity(self.text.len() + added));
         let mut copied = 0;
-        for (range, text) in edits {
-            edited.extend([self.text.get(copied..range.start).unwrap_or_default(), &text]);
-            copied = range.end;
+        for Edit { span, text } in edits {
+            edited.extend([self.text.get(copied..span.start).unwrap_or_default(), &text]);
+            copied = span.end;
         }
         edited.push_str(self.text.get(copied..).unwrap_or_default());
         edited
@@ -111,7 +115,7 @@ impl EnvFile {
 
 /// Returns the edit that gives a variable another value.
 pub(super) fn replace_value(content: &Content, value: &str) -> Edit {
-    (content.span.clone(), dotenv::quote(value))
+    Edit { span: content.span.clone(), text: dotenv::quote(value) }
 }
 
 pub(super) fn has_placeholder(text: &str) -> bool {

@@ -65,7 +65,7 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
         "The env files have their values again, and {OVERRIDE} is gone. Coffer keeps its copies,\n\
          but a rotation no longer reaches the app.\n\
          Recreate the containers, which then no longer need Coffer:\n  {} up -d",
-        project.command(false)
+        project.command(&project.files)
     ))?)
 }
 
@@ -83,7 +83,7 @@ fn fill_in(
     project: &Project,
     values: &BTreeMap<&str, Zeroizing<String>>,
 ) -> Result<Texts, Failure> {
-    let mut edits = Vec::from_iter(project.compose_file_edit(false));
+    let mut edits = Vec::from_iter(project.edit_to_remove_override());
     for (index, file) in project.env_files.iter().enumerate() {
         for content in file.contents().filter(|content| has_placeholder(&content.text)) {
             if content.has_variable {
@@ -112,6 +112,7 @@ async fn read_values<'a>(
     }
     let client = Client::connect(host).await?;
 
+    // Without `--prefix`, use the folder that the app's volume follows.
     let existing = volume::find_for(&client, project).await?;
     let followed = existing
         .and_then(|volume| Folder::parse(volume::environment(&volume).folders.first()?).ok());

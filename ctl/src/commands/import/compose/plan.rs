@@ -59,7 +59,8 @@ impl<'a> Plan<'a> {
         let config = project.config()?;
         if let Some((reference, reason)) = config::find_misuse(&config, &project.default_runtime) {
             return Err(Failure::new(format_args!(
-                "{} is in Coffer, but can no longer be filled in: {reason}. Change that, or run 'coffer export compose' and import again",
+                "{} is in Coffer, but can no longer be filled in: {reason}. \
+                 Change that, or run 'coffer export compose' and import again",
                 path_of(&reference)
             )));
         }
@@ -67,14 +68,15 @@ impl<'a> Plan<'a> {
         let renewed = renew_references(project, tag)?;
         let mut plan = Self { project, entries: list_entries(project, tag), config, renewed };
         for index in 0..plan.entries.len() {
-            plan.entries[index].blocker = plan.find_blocker(index, folder, keep);
+            plan.entries[index].blocker = plan.blocker_of(index, folder, keep);
         }
 
         let original = plan.config.clone();
         plan.ask_compose(&original)?;
 
-        // A value in the path of an env file escapes those trials. If there is one, keep it and ask
-        // again, since the configuration must not have its placeholder.
+        // Those trials replace the paths of env files, so they miss a value that is used in such a
+        // path. Keep any such value in its file, and ask again to get a configuration without its
+        // placeholder.
         let in_paths = project.references_in_paths(&project.edited(plan.edits()))?;
         for entry in plan.entries.iter_mut().filter(|entry| in_paths.contains(&entry.reference)) {
             entry.blocker = Some("it names an env file".to_owned());
@@ -101,19 +103,14 @@ impl<'a> Plan<'a> {
                 // The colon keeps a path from matching the start of a longer one.
                 let pattern = format!("{old}:");
                 let spans = file.text.match_indices(&pattern).map(|(at, _)| at..at + old.len());
-                edits.extend(spans.map(|span| (index, (span, new.clone().into()))));
+                edits.extend(spans.map(|span| (index, Edit { span, text: new.clone().into() })));
             }
         }
         edits
     }
 
     /// Returns why a value must stay in its file, as far as that is known without asking Compose.
-    fn find_blocker(
-        &self,
-        index: usize,
-        folder: &Folder,
-        keep: &BTreeSet<String>,
-    ) -> Option<String> {
+    fn blocker_of(&self, index: usize, folder: &Folder, keep: &BTreeSet<String>) -> Option<String> {
         let Entry { file, name, content, path, .. } = &self.entries[index];
         let env_file = &self.project.env_files[*file];
 
@@ -124,7 +121,8 @@ impl<'a> Plan<'a> {
             && config::services(&self.config)
                 .any(|(_, service)| !service["provider"].is_null() || !service["models"].is_null());
 
-        // Unlike a directory, a file is mounted only to be read.
+        // A service that mounts the file itself surely reads it. If it mounts only the directory,
+        // it may not, so that gets a warning instead.
         let is_mounted = config::binds(&self.config)
             .any(|(_, source)| real_path(source.as_ref()) == env_file.path);
 
@@ -173,11 +171,11 @@ impl<'a> Plan<'a> {
         self.config = original.clone();
         let original = config::filled(original, &BTreeMap::new());
 
-        // Otherwise every value would be blamed for a difference that it did not cause.
+        // First check that a trial with no changes succeeds. Otherwise every value would be blamed
+        // for a difference that it did not cause.
         if let Err(reason) = self.try_moving(&[], &original)? {
-            return Err(Failure::new(format_args!(
-                "cannot try out changes to this project, because even without any, {reason}. A newer Compose may help"
-            )));
+            let problem = "cannot try out changes to this project, because even without any";
+            return Err(Failure::new(format!("{problem}, {reason}. A newer Compose may help")));
         }
 
         let mut candidates = Vec::from_iter(0..self.entries.len());
@@ -186,13 +184,14 @@ impl<'a> Plan<'a> {
         let mut accepted = Vec::new();
         let mut pending = vec![candidates.as_slice()];
 
+        // A group is empty only if there are no candidates at all.
         while let Some(group) = pending.pop().filter(|group| !group.is_empty()) {
             if progress.is_on_terminal() {
-                let remaining =
-                    group.len() + pending.iter().map(|group| group.len()).sum::<usize>();
+                let remaining = group.len() + pending.concat().len();
                 progress.show(&format!("Asking Compose about {remaining} more values"))?;
             }
 
+            // Include the accepted values, so that the last success describes the whole plan.
             match self.try_moving(&[&accepted, group].concat(), &original)? {
                 Ok(config) => {
                     accepted.extend(group);

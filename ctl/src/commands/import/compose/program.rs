@@ -48,9 +48,9 @@ impl Compose {
         if is_podman("docker --version")
             || is_podman("docker version --format {{.Server.Components}}")
         {
-            return Err(Failure::new(
-                "this engine is Podman, which cannot fill in placeholders: this command needs Docker Engine",
-            ));
+            let text = "this engine is Podman, which cannot fill in placeholders: \
+                        this command needs Docker Engine";
+            return Err(Failure::new(text));
         }
 
         let minimum = VERSION_MIN.map(|number| number.to_string()).join(".");

@@ -32,7 +32,8 @@ const DEFAULT_OVERRIDES: [&str; 4] = [
 
 const COMPOSE_FILE: &str = "COMPOSE_FILE";
 /// Marks a `COMPOSE_FILE` that the project did not have.
-const ADDED: &str = "# Added by 'coffer import compose'. The values in braces are in Coffer.\n";
+const ADDED_COMMENT: &str =
+    "# Added by 'coffer import compose'. The values in braces are in Coffer.\n";
 
 pub(super) struct Project {
     pub compose: Compose,
@@ -118,7 +119,8 @@ impl Project {
             )));
         }
 
-        // If `COMPOSE_FILE` leads to another directory, Compose also reads the `.env` there.
+        // If `COMPOSE_FILE` leads to another directory, Compose also reads the `.env` there. It
+        // has the lowest precedence, and is usually the same file as the first `.env`.
         let second_dotenv = directory_of(first).join(DOTENV);
         if self.args.env_files.is_empty() && second_dotenv.exists() {
             let index = self.add_env_file(&second_dotenv)?;
@@ -288,27 +290,28 @@ impl Project {
     }
 
     /// Returns the configuration that the project would have with other env files, and perhaps an
-    /// override. Nothing is written to disk.
+    /// override. Nothing is written to disk. Returns `None` if Compose rejects the result.
     pub(super) fn config_with(
         &self,
         texts: &Texts,
         override_text: Option<&str>,
     ) -> Result<Option<Value>, Failure> {
         let mut invocation = self.invocation(Some(texts))?;
-        let mut paths = Vec::new();
-        for text in texts {
-            paths.push(invocation.memory_file(text)?);
-        }
+        let copies = texts.iter().map(|text| invocation.memory_file(text));
+        let copy_paths = copies.collect::<Result<Vec<_>, _>>()?;
 
-        // Point each service at those copies. `!override` replaces its list instead of extending it.
+        // Point each service at those copies. `!override` replaces its list instead of extending
+        // it. JSON is valid YAML, so `json!` does the quoting.
         let mut yaml =
             format!("{SECRET_VARIABLES}: {}\nservices: {{\n", json!(self.secret_variables));
         for (service, entries) in &self.entries {
             let mut entries = entries.clone();
             for entry in &mut entries {
                 let path = entry["path"].as_str().unwrap_or_default();
+                // `required` says whether the file exists. One that is missing or has no copy keeps
+                // its path, with `$` escaped so that Compose does not interpolate it again.
                 entry["path"] = match self.index_of(Path::new(path)) {
-                    Some(index) if entry["required"] == true => json!(paths[index]),
+                    Some(index) if entry["required"] == true => json!(copy_paths[index]),
                     _ => json!(path.replace('$', "$$")),
                 };
             }
@@ -327,7 +330,8 @@ impl Project {
     pub(super) fn config_as_used(&self) -> Option<Value> {
         let mut invocation = self.with_name();
         self.args.env_files.iter().for_each(|file| invocation.flag("--env-file", file));
-        self.named_files(true).iter().for_each(|file| invocation.flag("-f", file));
+        let files = self.files_with_override();
+        self.named_files(&files).iter().for_each(|file| invocation.flag("-f", file));
         self.compose.config(invocation, &[])
     }
 
@@ -375,19 +379,21 @@ impl Project {
         self.dir.join(OVERRIDE)
     }
 
-    fn all_files(&self, has_override: bool) -> Vec<PathBuf> {
+    /// Returns the Compose files that the app has after an import.
+    pub(super) fn files_with_override(&self) -> Vec<PathBuf> {
         let beside_first = self.args.files.first().map(|file| file.with_file_name(OVERRIDE));
-        let ours = has_override.then(|| beside_first.unwrap_or_else(|| OVERRIDE.into()));
-        self.files.iter().cloned().chain(ours).collect()
+        let override_file = beside_first.unwrap_or_else(|| OVERRIDE.into());
+        self.files.iter().cloned().chain([override_file]).collect()
     }
 
-    fn named_files(&self, has_override: bool) -> Vec<PathBuf> {
-        if self.is_override_implied() { Vec::new() } else { self.all_files(has_override) }
+    /// Returns the files that a command must name with `-f`: none if `.env` lists them.
+    fn named_files<'a>(&self, files: &'a [PathBuf]) -> &'a [PathBuf] {
+        if self.is_override_implied() { &[] } else { files }
     }
 
-    /// Returns the command with which a person runs the app.
-    pub(super) fn command(&self, has_override: bool) -> String {
-        self.command_with(&self.named_files(has_override))
+    /// Returns the command with which a person runs the app with these Compose files.
+    pub(super) fn command(&self, files: &[PathBuf]) -> String {
+        self.command_with(self.named_files(files))
     }
 
     fn command_with(&self, files: &[PathBuf]) -> String {
@@ -399,36 +405,49 @@ impl Project {
         words.join(" ")
     }
 
-    /// Returns the index of `.env`, and the edit that makes it name the override or not.
-    pub(super) fn compose_file_edit(&self, has_override: bool) -> Option<(usize, Edit)> {
-        if !self.is_override_implied() {
-            return None;
+    /// Returns the index of `.env`, and the edit that lists the override in its `COMPOSE_FILE`.
+    /// Returns `None` if commands must name the override with `-f` instead.
+    pub(super) fn edit_to_add_override(&self) -> Option<(usize, Edit)> {
+        let (index, file) = self.dotenv_that_lists_files()?;
+        let list = self.join_files(&self.files_with_override());
+        if let Some(content) = file.value_of(COMPOSE_FILE) {
+            return Some((index, replace_value(content, &list)));
         }
-        let index = *self.interpolated.last()?;
-        let file = &self.env_files[index];
 
-        let names: Vec<_> =
-            self.all_files(has_override).iter().map(|file| file.display().to_string()).collect();
-        let list = names.join(&self.separator());
+        // The file does not set the variable yet, so append a line that does.
+        let newline = if file.text.is_empty() || file.text.ends_with('\n') { "" } else { "\n" };
+        let text = format!("{newline}{ADDED_COMMENT}{COMPOSE_FILE}={}\n", *dotenv::quote(&list));
+        Some((index, Edit { span: file.text.len()..file.text.len(), text: text.into() }))
+    }
 
-        // If the file does not set the variable yet, append a line that does.
-        let Some(content) = file.value_of(COMPOSE_FILE) else {
-            let newline = if file.text.is_empty() || file.text.ends_with('\n') { "" } else { "\n" };
-            let lines = format!("{newline}{ADDED}{COMPOSE_FILE}={}\n", *dotenv::quote(&list));
-            let end = file.text.len();
-            return has_override.then(|| (index, (end..end, Zeroizing::new(lines))));
-        };
+    /// Returns the index of `.env`, and the edit that takes the override out of its `COMPOSE_FILE`.
+    /// Returns `None` if the list of files does not come from `.env`.
+    pub(super) fn edit_to_remove_override(&self) -> Option<(usize, Edit)> {
+        let (index, file) = self.dotenv_that_lists_files()?;
+        let content = file.value_of(COMPOSE_FILE)?;
 
-        // Remove the lines that an import added, once Compose would find the same files by itself.
-        let added = format!("{ADDED}{COMPOSE_FILE}=");
-        let is_needed = has_override || self.files != default_files();
-        if let Some(before) = file.text.get(..content.span.start)?.strip_suffix(&added)
-            && !is_needed
+        // Remove the lines that an import added, with the final newline, if Compose would find the
+        // same files by itself.
+        let before_value = file.text.get(..content.span.start)?;
+        if let Some(kept) = before_value.strip_suffix(&format!("{ADDED_COMMENT}{COMPOSE_FILE}="))
+            && self.files == default_files()
         {
-            let line_end = file.text.len().min(content.span.end + 1);
-            return Some((index, (before.len()..line_end, Zeroizing::default())));
+            let added_lines = kept.len()..file.text.len().min(content.span.end + 1);
+            return Some((index, Edit { span: added_lines, text: Zeroizing::default() }));
         }
-        Some((index, replace_value(content, &list)))
+        Some((index, replace_value(content, &self.join_files(&self.files))))
+    }
+
+    /// Returns `.env` and its index, unless flags or the shell would override its `COMPOSE_FILE`.
+    fn dotenv_that_lists_files(&self) -> Option<(usize, &EnvFile)> {
+        let index = *self.interpolated.last()?;
+        self.is_override_implied().then(|| (index, &self.env_files[index]))
+    }
+
+    /// Formats a value for `COMPOSE_FILE`.
+    fn join_files(&self, files: &[PathBuf]) -> String {
+        let names: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
+        names.join(&self.separator())
     }
 
     /// Applies edits, each with the index of its file.

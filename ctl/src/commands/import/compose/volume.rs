@@ -47,7 +47,7 @@ pub(super) async fn find_for(
 }
 
 impl AppVolume {
-    /// Finds the app's volume, or describes a new one.
+    /// Finds the app's volume, or describes a new one. [`Self::place`] fills in the node later.
     pub(super) async fn find(
         client: &Client,
         args: &ImportComposeArgs,
@@ -61,9 +61,9 @@ impl AppVolume {
         // A volume that no placeholder refers to may be left from an import that was interrupted.
         let mut existing = find_for(client, project).await?;
         let is_in_use = existing.is_some();
-        if existing.is_none() {
-            existing =
-                client.list_volumes().await?.into_iter().find(|volume| name_of(volume) == name);
+        if !is_in_use {
+            let volumes = client.list_volumes().await?;
+            existing = volumes.into_iter().find(|volume| name_of(volume) == name);
         }
 
         let tag = match &existing {
@@ -74,9 +74,9 @@ impl AppVolume {
         let folders = vec![args.prefix.to_string()];
         let environment =
             Environment { folders, placeholder_tag: tag.to_string(), ..Environment::default() };
-        let new = VolumeSpec { name, environment: Some(environment), ..VolumeSpec::default() };
+        let new_spec = VolumeSpec { name, environment: Some(environment), ..VolumeSpec::default() };
 
-        let spec = existing.as_ref().and_then(|volume| volume.spec.clone()).unwrap_or(new);
+        let spec = existing.as_ref().and_then(|volume| volume.spec.clone()).unwrap_or(new_spec);
         Ok(Self { tag, spec, existing, node: String::new() })
     }
 
@@ -151,7 +151,8 @@ impl AppVolume {
             None => client.create_volume(self.spec.clone()).await?,
             Some(volume) if volume.spec.as_ref() == Some(&self.spec) => {}
             Some(_) => {
-                // Storing the values has changed its version.
+                // Only the placement differs. Read the volume again, because storing the values has
+                // changed its version.
                 let current = client.inspect_volume(self.name()).await?;
                 let placement = self.spec.placement.clone();
                 let spec = VolumeSpec { placement, ..current.spec.unwrap_or_default() };
@@ -166,7 +167,8 @@ impl AppVolume {
         let delivered: BTreeSet<_> = grants.map(|grant| grant.target.as_str()).collect();
         if let Some(path) = paths.difference(&delivered).next() {
             return Err(Failure::new(format_args!(
-                "the volume does not get {path}, so no file was changed. See why: coffer volume inspect --pretty {}",
+                "the volume does not get {path}, so no file was changed. \
+                 See why: coffer volume inspect --pretty {}",
                 self.name()
             )));
         }

@@ -38,11 +38,12 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
     }
 
     for path in &plan.project.raw_files {
-        warnings.push(format!("the values in {} stay, because it has format: raw", path.display()));
+        let path = path.display();
+        warnings.push(format!("the values in {path} stay on disk, because it has 'format: raw'"));
     }
     let secrets = plan.config["secrets"].as_object();
     if secrets.is_some_and(|secrets| secrets.values().any(|secret| secret["file"].is_string())) {
-        warnings.push(format!("the files under secrets: stay on disk; {FILES_GUIDE}"));
+        warnings.push(format!("the files under 'secrets:' stay on disk; {FILES_GUIDE}"));
     }
 
     for group in equal_values(plan, folder) {
@@ -54,7 +55,8 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
     for file in changed.into_iter().map(|index| &plan.project.env_files[index]) {
         let name = file.name.display();
         for reader in other_readers(plan, file) {
-            warnings.push(format!("{reader}, and will see placeholders in {name}. Use --keep for the values that it reads there"));
+            let hint = "Use --keep for the values that it reads there";
+            warnings.push(format!("{reader}, and will see placeholders in {name}. {hint}"));
         }
     }
     warnings
@@ -137,7 +139,7 @@ fn equal_values(plan: &Plan<'_>, folder: &Folder) -> BTreeSet<Vec<String>> {
     groups
 }
 
-/// Describes who else may read an env file.
+/// Describes who else may read an env file. Each entry is a clause that starts a warning.
 fn other_readers(plan: &Plan<'_>, file: &EnvFile) -> Vec<String> {
     let dir = &plan.project.dir;
     // A mount can expose the file itself, or the symlink through which the project names it.
@@ -149,6 +151,7 @@ fn other_readers(plan: &Plan<'_>, file: &EnvFile) -> Vec<String> {
     let mounting = config::binds(&plan.config).filter(|(_, source)| includes_file(source));
     let mut readers: Vec<_> =
         mounting.map(|(name, _)| format!("service {name} mounts the file's directory")).collect();
+    // One service may have several such mounts.
     readers.dedup();
 
     let sources = config::secrets_and_configs(&plan.config);
