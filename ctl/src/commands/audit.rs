@@ -41,6 +41,9 @@ const READ_CALLS: [&str; 10] = [
 /// The `node` of a query that searches every node's logs.
 const ALL_NODES: &str = "";
 
+/// The exit code when some of the requested records are missing.
+const CODE_INCOMPLETE: u8 = 1;
+
 /// An error from an audit query.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum AuditError {
@@ -102,7 +105,8 @@ async fn show_reads(
     out::until_stdout_closes(show(host, query, &format, args.cursor_file.as_deref(), warn_at)).await
 }
 
-/// Builds an audit query from the flags. `logs` and `node` are used unless a flag overrides them.
+/// Builds an audit query from the flags. `logs` and `node` are the subcommand's defaults, which are
+/// used unless a flag overrides them.
 fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let now = clock::now_ns();
     let since = args.since.map(|moment| moment.resolve(now));
@@ -129,6 +133,7 @@ fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery
         // With a limit of 0, the daemon chooses how many records to send.
         limit: args.lines.unwrap_or(0),
         follow: args.follow,
+        // On the first run, the cursor file does not exist yet and there is no cursor.
         after: args.cursor_file.as_deref().map(load_cursor).transpose()?.flatten(),
     })
 }
@@ -136,7 +141,8 @@ fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery
 /// Prints the matching records. If the daemon reports that some records are missing, prints a
 /// warning immediately and fails at the end, so that partial results never look complete.
 ///
-/// If exactly `warn_at` records arrive, warns that there may be more.
+/// `warn_at` is the value of `-n` if the user should be warned on reaching it, because there may be
+/// more records.
 async fn show(
     host: &Host,
     query: AuditQuery,
@@ -148,6 +154,7 @@ async fn show(
     // (`--since` or a cursor). In that case, it ends after that many records.
     let has_start = query.since.is_some() || query.after.is_some();
     let is_endless = query.follow && (query.limit == 0 || !has_start);
+    // Without `--follow`, `-n` or a starting point, the daemon sends only the latest records.
     let has_default_limit = !query.follow && query.limit == 0 && !has_start;
 
     let mut stream = Client::connect(host).await?.audit(query).await?;
@@ -166,7 +173,7 @@ async fn show(
             Some(Part::Notice(text)) => out::error_line(out::printable(&text)),
             Some(Part::Missing(text)) => {
                 out::error_line(out::printable(&text));
-                outcome = Err(Failure::silent(1));
+                outcome = Err(Failure::silent(CODE_INCOMPLETE));
             }
             Some(Part::Cursor(cursor)) if let Some(path) = cursor_file => {
                 store_cursor(path, cursor)?;

@@ -85,26 +85,26 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     print_derivation_notice(&passphrase);
 
     let (header, mut chunks) = client.save_backup(recipients, passphrase, args.stale).await?;
-    let mut length = 0_u64;
+    let mut bytes_written = 0_u64;
     while let Some(chunk) = chunks.next().await? {
-        length += saturate::<u64>(chunk.data.len());
+        bytes_written += saturate::<u64>(chunk.data.len());
         target.write(&chunk.data)?;
     }
 
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
-    let text = if args.format.is_json() {
+    let summary = if args.format.is_json() {
         header_json(&header).trim_end().to_owned()
     } else {
-        format!("{}Written     {length} bytes to {name}", header_text(&header))
+        format!("{}Written     {bytes_written} bytes to {name}", header_text(&header))
     };
 
-    // Keep the summary out of the backup itself.
+    // If the backup went to standard output, the summary must not be appended to it.
     if is_stdout {
-        out::error_line(text);
+        out::error_line(summary);
         return Ok(());
     }
-    Ok(out::line(text)?)
+    Ok(out::line(summary)?)
 }
 
 fn inspect(key: &BackupKeyArgs, format: Option<&str>, path: &Path) -> Result<(), Failure> {

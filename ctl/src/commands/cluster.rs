@@ -93,7 +93,7 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
     out::progress(with_driver(init_text(dialect, &response), args.volumes))?;
     out::progress(INVITE_HINT)?;
     if let Some(key) = &unlock_key {
-        lock::lock_new_cluster(&client, dialect, "\n", key).await?;
+        lock::lock_new_cluster(&client, dialect, /* preface */ "\n", key).await?;
     }
 
     // The first node always starts out active. The cluster has no services yet, so no task can
@@ -236,7 +236,8 @@ pub(crate) fn join_text(dialect: Dialect, role: NodeRole, token: &str, address: 
     )
 }
 
-/// Joins this node to a cluster.
+/// Joins this node to a cluster. If the wait times out, the command fails but the daemon keeps
+/// trying.
 pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Result<(), Failure> {
     let availability = args.availability.map(parse_availability).transpose()?;
     let token = match args.token.as_str() {
@@ -255,6 +256,8 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         volumes: args.volumes,
         if_missing: args.if_missing.is_set,
     };
+
+    // Show this node's progress while the call runs.
     let joining = client.call_within(JOIN_DEADLINE, api::cluster::JOIN, request);
     let joined = role_progress::show(host, "self", joining).await?;
     if !joined.done {
@@ -285,7 +288,8 @@ fn read_token() -> Result<String, Failure> {
     Ok(token.trim().to_owned())
 }
 
-/// Leaves the cluster and deletes this node's cluster data.
+/// Leaves the cluster and deletes this node's cluster data. If containers or units use this node's
+/// volumes, asks for confirmation first, unless `--yes` was passed.
 pub(crate) async fn leave(host: &Host, dialect: Dialect, args: LeaveArgs) -> Result<(), Failure> {
     let LeaveArgs { force, yes } = args;
     let client = Client::connect(host).await?;
@@ -367,8 +371,9 @@ pub(crate) async fn update(
         return Err(ClusterError::NoChange.into());
     }
 
-    // The update takes up to three calls. Do a dry run of all but the first, so that a rejected
-    // call cannot leave the update partly applied.
+    // The update takes up to three calls: for the CA, the backups and the other settings. Do a dry
+    // run of each call that comes after another, so that its rejection cannot leave the update
+    // partly applied. The first call needs none, because nothing has changed if it fails.
     let client = Client::connect(host).await?;
     if changes_backups && changes_ca {
         client.schedule_backups(&args, /* dry_run */ true).await?;
@@ -381,10 +386,12 @@ pub(crate) async fn update(
         root::set_external_cas(&client, &args.external_ca).await?;
     }
     if changes_backups {
-        client.schedule_backups(&args, false).await?;
+        client.schedule_backups(&args, /* dry_run */ false).await?;
     }
-    let unlock_key =
-        if changes_settings { client.update_cluster(&args, false).await? } else { None };
+    let mut unlock_key = None;
+    if changes_settings {
+        unlock_key = client.update_cluster(&args, /* dry_run */ false).await?;
+    }
 
     out::progress(format_args!("{} updated.", dialect.capitalized_noun()))?;
     if args.autolock.is_some() {

@@ -63,7 +63,8 @@ pub(crate) async fn complete(host: &Host, command_line: &[String]) -> Result<(),
     Ok(out::text(matches.map(|word| word + "\n").collect::<String>())?)
 }
 
-/// Lists the names of the objects of a kind. Only secrets and configs are filtered by `prefix`.
+/// Lists the names of the objects of a kind. Secrets and configs are filtered by `prefix` on the
+/// daemon. The other kinds are listed in full, for the caller to filter.
 async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Failure> {
     // A stale read is good enough, and works without a leader, but the certificate calls do not
     // support it.

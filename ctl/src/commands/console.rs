@@ -70,13 +70,12 @@ pub(crate) async fn run(host: &Host, args: &ConsoleArgs) -> Result<(), Failure> 
     out::line(console.link())?;
 
     if !platform::has_desktop() {
-        let port = console.0.port();
-        let forward = format!(
-            "ssh -N -o ExitOnForwardFailure=yes -L 127.0.0.1:{port}:127.0.0.1:{port} THIS-HOST"
-        );
-        out::error_line(format_args!("\nFrom another machine, first run: {forward}"));
+        let addr = format!("127.0.0.1:{}", console.0.port());
+        let command = format!("ssh -N -o ExitOnForwardFailure=yes -L {addr}:{addr} THIS-HOST");
+        out::error_line(format_args!("\nFrom another machine, first run: {command}"));
     } else if !args.no_browser && !geteuid().is_root() {
-        // Other users can see the browser's command line, so it gets a link of its own.
+        // Other users can see the browser's command line, so it gets a separate link that is
+        // forgotten when it expires.
         browser::open(&console.0.link(Delivery::CommandLine));
     }
 

@@ -87,10 +87,13 @@ fn remove(names: &[String]) -> Result<(), Failure> {
 /// Prints shell commands that point Docker's and Vault's clients at the selected cluster.
 async fn env(selection: &HostSelection) -> Result<(), Failure> {
     let host = selection.host()?;
+
+    // Without a context, both clients connect to the daemon's socket and need no credentials.
     let Some(context) = host.context() else {
         let socket = quoted(&host.to_string());
         return Ok(out::line(format_args!(
-            "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH\n{UNSET_BAO}\nexport VAULT_ADDR={socket}\nunset VAULT_CACERT VAULT_TOKEN"
+            "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH\n{UNSET_BAO}\n\
+             export VAULT_ADDR={socket}\nunset VAULT_CACERT VAULT_TOKEN"
         ))?);
     };
 
@@ -98,13 +101,14 @@ async fn env(selection: &HostSelection) -> Result<(), Failure> {
     let addr = context.addrs.first().map_or("", String::as_str);
     let dir = session::directory(&context.name)?;
     out::line(format_args!(
-        "export DOCKER_HOST={}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={}\n{UNSET_BAO}",
+        "export DOCKER_HOST={}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={}\n\
+         {UNSET_BAO}",
         quoted(&format!("tcp://{addr}")),
         quoted(&dir.to_string_lossy())
     ))?;
 
-    let token = async { Client::connect(&host).await?.create_session_token().await };
-    match token.await {
+    let create_token = async { Client::connect(&host).await?.create_session_token().await };
+    match create_token.await {
         Ok(token) => out::line(format_args!(
             "export VAULT_ADDR={}\nexport VAULT_CACERT={}\nexport VAULT_TOKEN={}",
             quoted(&format!("https://{addr}")),

@@ -43,14 +43,15 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             news.counts.iter().try_for_each(|line| display.show(line))?;
         }
 
-        if let Some(paused) = paused_error(&service) {
-            return Err(paused.into());
+        if let Some(error) = paused_error(&service) {
+            return Err(error.into());
         }
         if let Some(outcome) = job_outcome(&service) {
             outcome?;
             break "job complete".to_owned();
         }
 
+        // Wait for the next change. Once all tasks are up, wait only until the monitor period ends.
         (service, tasks) = match progress.time_until_stable(&service) {
             None => changes.changed().await?,
             Some(Duration::ZERO) => break format!("verify: Service {service_id} converged"),
@@ -146,6 +147,7 @@ impl Progress {
             lines.push(format!("rollback: {}", update.message));
         }
 
+        // Each line starts with the task's slot and the number of tasks, as in "1/2".
         for (slot, error) in latest_errors(tasks) {
             if self.errors.get(&slot) != Some(&error) {
                 lines.push(format!("{slot}/{}: {error}", service.desired_tasks));
@@ -153,7 +155,8 @@ impl Progress {
             }
         }
 
-        // Tell the user if tasks are waiting for a suitable node.
+        // Tell the user if tasks are waiting for a suitable node. An empty blocker is stored too,
+        // so that the same one is reported again if it comes back.
         let blocker = if self.converged_at.is_some() { "" } else { &service.blocker };
         if !blocker.is_empty() && blocker != self.blocker {
             lines.push(blocker.to_owned());

@@ -63,6 +63,7 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     let socket = format!("unix://{}", dev_dir.socket().display());
     let host = Host::parse(&socket).map_err(DevError::Socket)?;
 
+    // The device may exist even if this user cannot use it, so try to open it.
     let has_fuse = File::options().read(true).write(true).open("/dev/fuse").is_ok();
     let mut daemon = Daemon::start(&binary, &dev_dir, has_fuse)?;
     let root = dev_dir.root().display();

@@ -82,6 +82,7 @@ async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
 /// Builds an issuer from the flags. It is validated here as well as on the manager, so that a file
 /// that contains a private key is never sent.
 fn parse_issuer(args: AddIssuerArgs) -> Result<Issuer, Failure> {
+    // The argument parser requires `--url` for every kind that has no public URL.
     let url = match args.url {
         Some(url) => url,
         None => HttpsUrl::parse(args.kind.public_url().unwrap_or_default())?,
@@ -93,16 +94,18 @@ fn parse_issuer(args: AddIssuerArgs) -> Result<Issuer, Failure> {
     issuer.ca = args.ca.as_deref().map(read_ca).transpose()?;
     issuer.is_private = args.private;
 
-    // `Issuer::set` parses these, exactly as it does on the manager.
+    // Pair each setting with its values, if any. `Issuer::set` parses them, exactly as it does on
+    // the manager.
     let mut settings = vec![
         ("audience", args.audience),
         ("id-claim", args.id_claim),
         ("require-claim", args.require_claim),
         ("session-lifetime", Vec::from_iter(args.session_lifetime)),
     ];
-    if let Some(id) = args.client_id {
+    // Any of these settings creates an OIDC client, so even their defaults need `--client-id`.
+    if let Some(client_id) = args.client_id {
         settings.extend([
-            ("client-id", vec![id]),
+            ("client-id", vec![client_id]),
             ("client-secret-name", Vec::from_iter(args.client_secret_name)),
             ("scope", args.scope),
             ("groups-claim", vec![args.groups_claim]),
@@ -149,11 +152,12 @@ fn keys_cell(listed: &ListedIssuer) -> String {
     }
 }
 
-/// Builds an issuer's row. The cells about a client are empty unless people log in through it.
+/// Builds an issuer's row, in the order of `COLUMNS`. Only an issuer for people has an OIDC client.
+/// The session lifetime applies to programs, so it is shown only if there is no client.
 fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
     let issuer = Issuer::parse(&listed.issuer)?;
     let client = issuer.client.as_ref();
-    let required = issuer.required_claims.iter().map(|(name, value)| format!("{name}={value}"));
+    let claims = issuer.required_claims.iter().map(|(name, value)| format!("{name}={value}"));
 
     let cells = vec![
         issuer.name.to_string(),
@@ -170,7 +174,7 @@ fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
         client.map_or_default(|client| client.redirect.to_string()),
         client.is_some_and(|client| client.allows_device_flow).to_string(),
         issuer.id_claims.join(", "),
-        required.collect::<Vec<_>>().join(", "),
+        claims.collect::<Vec<_>>().join(", "),
         if client.is_none() { format_duration(issuer.session_secs) } else { String::new() },
     ];
     Ok(Row { cells, labels: Labels::new(), mark: "" })

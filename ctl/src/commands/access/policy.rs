@@ -128,7 +128,7 @@ async fn plan(host: &Host, source: &PolicySource) -> Result<PolicyPlan, Failure>
 }
 
 /// Shows the plan for a policy file, and applies it. `reviewed_index` is the index of an earlier
-/// plan, which must still be current.
+/// plan, which must still be current. Asks before removing access, unless `yes` is set.
 async fn apply(
     host: &Host,
     source: &PolicySource,
@@ -159,7 +159,8 @@ async fn apply(
     let client = Client::connect(host).await?;
     let request = v1::ApplyPolicyRequest { file: source.text.clone(), index: plan.index };
     if let Err(error) = client.call(api::policy::APPLY, request).await {
-        // Plan again, to tell a concurrent change from other failures. It has its own exit code.
+        // A concurrent change has its own exit code, so plan again to detect one. The plan is stale
+        // if the index has moved and the cluster still differs from the file.
         let latest = client.plan_policy(&source.text).await;
         let is_stale =
             latest.is_ok_and(|latest| latest.index != plan.index && !latest.changes.is_empty());
@@ -167,6 +168,7 @@ async fn apply(
     }
     out::progress("Applied.")?;
 
+    // Tell the user what each removed identity had access to.
     for name in plan.changes.iter().filter_map(removed_identity) {
         exposure::summarize(&client, &format!("identity:{name}")).await?;
     }

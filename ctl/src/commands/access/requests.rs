@@ -54,15 +54,18 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     let next_step = if approvers.is_empty() {
         let identity = request.binding.clone().unwrap_or_default().identity;
         format!(
-            "Nobody can approve this, because no other identity is an admin over these names for that long.\nRoot on a manager can grant it:\n\n    coffer access grant {identity} {role} '{names}' --for {}",
+            "Nobody can approve this, because no other identity is an admin over these names for \
+             that long.\nRoot on a manager can grant it:\n\n    \
+             coffer access grant {identity} {role} '{names}' --for {}",
             format_duration(duration_secs)
         )
     } else {
         let approver_list = approvers.join(", ");
         let until = human::rfc3339_seconds(request.until);
+        let id = &request.id;
         format!(
-            "The request expires at {until} and can be approved by: {approver_list}. Send them:\n\n    coffer access approve {}",
-            request.id
+            "The request expires at {until} and can be approved by: {approver_list}. \
+             Send them:\n\n    coffer access approve {id}"
         )
     };
 
@@ -124,8 +127,8 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     }
 
     // Reconnect, since the connection may have closed during the prompt.
-    let request = Client::connect(host).await?.close_request(id, Verdict::Approved).await?;
-    let binding = request.binding.unwrap_or_default();
+    let approved = Client::connect(host).await?.close_request(id, Verdict::Approved).await?;
+    let binding = approved.binding.unwrap_or_default();
     let role = display::format_binding(&binding);
     Ok(out::line(format_args!("{} is now {role}.", binding.identity))?)
 }

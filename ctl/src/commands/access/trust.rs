@@ -1,16 +1,15 @@
 //! `coffer access trust` and `token`: logins for pipelines and other programs.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal as _};
 
-use coffer_core::access::{Issuer, IssuerKind, JwtLogin, Kind, Names, Verb};
+use coffer_core::access::{Issuer, IssuerKind, JwtLogin, Kind, Verb};
 use coffer_core::words::quoted;
 use coffer_proto::api;
 use coffer_proto::v1::add_login_request::Method as NewLoginMethod;
 use coffer_proto::v1::{AccessToken, AddLoginRequest, AddLoginResponse, ListIssuersRequest};
 use zeroize::Zeroizing;
 
-use super::{confirm_all_names, display, issuers, match_summary};
+use super::{NO_EXPIRY, confirm_all_names, display, issuers, match_summary, needs_confirmation};
 use crate::args::ListArgs;
 use crate::args::trust::{
     AccessTokenCommand, CreateAccessTokenArgs, ProgramArgs, TrustArgs, TrustCommand,
@@ -75,7 +74,7 @@ pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failur
 }
 
 /// Adds a login method for a program, along with the role that the flags ask for. That role expires
-/// at `until`, or never if it is 0.
+/// at `until`, which may be `NO_EXPIRY`.
 async fn add(
     host: &Host,
     args: &ProgramArgs,
@@ -86,9 +85,8 @@ async fn add(
     let binding =
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, until));
 
-    let needs_confirmation =
-        names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
-    if needs_confirmation && let Some(binding) = &binding {
+    let should_ask = names.as_ref().is_some_and(|names| needs_confirmation(names, *yes));
+    if should_ask && let Some(binding) = &binding {
         confirm_all_names(host, binding)?;
     }
 
@@ -107,8 +105,8 @@ async fn add(
     if let Some(binding) = &binding {
         // Ignore errors from this dry run. A new token can be shown only once, and failing now
         // would lose it.
-        let reach = client.preview_grant(binding).await.as_ref().map_or_default(match_summary);
-        lines.push(format!("{name} is {}. {reach}", display::format_binding(binding)));
+        let matches = client.preview_grant(binding).await.as_ref().map_or_default(match_summary);
+        lines.push(format!("{name} is {}. {matches}", display::format_binding(binding)));
     } else if existing.is_none() {
         lines.push(format!("To grant {name} a role: coffer access grant {name} ROLE NAMES"));
     }
@@ -140,10 +138,11 @@ fn shared_permissions(identity: &Identity) -> String {
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?
         .with_renewals(args.renewable);
-    let until = super::resolve_expiry(host, args.end).await?.unwrap_or(0);
+    let until = super::resolve_expiry(host, args.end).await?.unwrap_or(NO_EXPIRY);
     let method = NewLoginMethod::Jwt(login.to_string());
     let AddedLogin { response, permissions } = add(host, &args.program, until, method).await?;
 
+    // The instructions depend on the kind of issuer, so look it up.
     let client = Client::connect(host).await?;
     let issuers = client.call(api::access::LIST_ISSUERS, ListIssuersRequest {}).await?.issuers;
     let Some(listed) = issuers.iter().find(|listed| {
@@ -160,9 +159,9 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         Some(_) => ", with a CA supplied by an admin",
         None => "",
     };
-    let job = job_instructions(&response, issuer.kind, &login, &args.program);
+    let instructions = job_instructions(&response, issuer.kind, &login, &args.program);
     Ok(out::line(format_args!(
-        "{} logs in with: {login}\nThe issuer is {}{trust_note}.\n{permissions}\n\n{job}",
+        "{} logs in with: {login}\nThe issuer is {}{trust_note}.\n{permissions}\n\n{instructions}",
         args.program.name, issuer.url
     ))?)
 }
@@ -190,29 +189,31 @@ fn job_instructions(
     let name = &program.name;
     let command = example_command(program);
     let login = format!("coffer login {line} --as {name}");
+    let intro = "Add this to the job, which needs coffer installed. None of it is secret:";
+    // If the login requires an environment, the job must name it for its JWT to have that claim.
     let environment =
-        jwt.claim("environment").map_or_default(|name| format!("environment: {name}\n    "));
+        jwt.claim("environment").map_or_default(|value| format!("environment: {value}\n    "));
 
     match kind {
         IssuerKind::GitHub => format!(
-            "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
-             {environment}permissions:\n      id-token: write\n      contents: read\n    \
-             steps:\n      - run: {login}\n      - run: {command}"
+            "{intro}\n\n    {environment}permissions:\n      id-token: write\n      \
+             contents: read\n    steps:\n      - run: {login}\n      - run: {command}"
         ),
         IssuerKind::GitLab => format!(
-            "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
-             {environment}id_tokens:\n      {JWT_VARIABLE}:\n        aud: {audience}\n    \
-             script:\n      - {login}\n      - {command}"
+            "{intro}\n\n    {environment}id_tokens:\n      {JWT_VARIABLE}:\n        \
+             aud: {audience}\n    script:\n      - {login}\n      - {command}"
         ),
         IssuerKind::Kubernetes => format!(
             "Give the pod this volume, and mount it at {POD_DIR}:\n\n    \
-             - name: coffer\n      projected:\n        sources:\n          - serviceAccountToken:\n              \
-             path: jwt\n              audience: {audience}\n              expirationSeconds: 600\n\n\
+             - name: coffer\n      projected:\n        sources:\n          \
+             - serviceAccountToken:\n              path: jwt\n              \
+             audience: {audience}\n              expirationSeconds: 600\n\n\
              Then run this in the pod:\n\n    {login}\n    {command}"
         ),
         IssuerKind::Oidc => format!("{name} can log in now:\n\n    coffer login {line} --oidc"),
         IssuerKind::Jwt => format!(
-            "Have the program get a JWT with the audience {audience}, and run:\n\n    {login} --jwt-file FILE\n    {command}"
+            "Have the program get a JWT with the audience {audience}, and run:\n\n    \
+             {login} --jwt-file FILE\n    {command}"
         ),
     }
 }
@@ -231,26 +232,28 @@ async fn find_token(
     let client = Client::connect(host).await?;
     let Some(identity) = find_identity(&client, name.as_str()).await? else { return Ok(None) };
 
+    // `issue_token` grants the role without an expiry.
     let binding =
-        role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, 0));
+        role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, NO_EXPIRY));
     let has_role = binding.is_none_or(|binding| identity.bindings.contains(&binding));
     let from: Vec<_> = args.from.iter().map(ToString::to_string).collect();
 
     let now = client.who_am_i().await?.now;
-    let until = args.end.resolve(now);
-    let is_relative = args.end.is_relative();
-    let valid = identity.tokens.iter().filter(|token| token.until > now);
-    Ok(Existing::closest(valid.map(|token| {
-        // Pair each flag with whether the token agrees with it. For `--for`, any shorter time may
-        // be what is left of the requested lifetime.
-        let settings = vec![
-            ("--role or --names", has_role),
-            ("--from", is_same_set(&token.from, &from)),
-            ("--for", !is_relative || Some(token.until) <= until),
-            ("--until", is_relative || until.is_none_or(|until| until == token.until)),
-        ];
-        Existing { result: (), settings }
-    })))
+    let requested_until = args.end.resolve(now);
+
+    // Pair each flag with whether the token agrees with it.
+    let mut candidates = Vec::new();
+    for token in identity.tokens.iter().filter(|token| token.until > now) {
+        let has_addresses = is_same_set(&token.from, &from);
+        let expiry = match requested_until {
+            // A token from an earlier run has used up part of its lifetime, so it may end sooner.
+            Some(until) if args.end.is_relative() => ("--for", token.until <= until),
+            _ => ("--until", requested_until.is_none_or(|until| token.until == until)),
+        };
+        let settings = vec![("--role or --names", has_role), ("--from", has_addresses), expiry];
+        candidates.push(Existing { result: (), settings });
+    }
+    Ok(Existing::closest(candidates))
 }
 
 /// Creates a token, and prints its secret.
@@ -258,7 +261,7 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
     // Tokens must expire. Treat 'never' as the latest possible time, so that the manager rejects it
     // like any other expiry that is too far away.
     let until = match super::resolve_expiry(host, args.end).await? {
-        Some(0) => i64::MAX,
+        Some(NO_EXPIRY) => i64::MAX,
         Some(until) => until,
         // The manager chooses the default lifetime.
         None => 0,
@@ -267,16 +270,15 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
 
     // The token has its own expiry, so its role needs none.
-    let AddedLogin { response: added, permissions } = add(host, &args.program, 0, method).await?;
-
-    let secret = Zeroizing::new(added.token_secret);
-    let token = added.token.unwrap_or_default();
+    let AddedLogin { response, permissions } = add(host, &args.program, NO_EXPIRY, method).await?;
+    let secret = Zeroizing::new(response.token_secret);
+    let token = response.token.unwrap_or_default();
 
     if args.format.is_json() {
         return Ok(out::json(&BTreeMap::from([
             ("ID", token.id.as_str()),
             ("Token", secret.as_str()),
-            ("URL", added.line.as_str()),
+            ("URL", response.line.as_str()),
             ("ExpiresAt", human::rfc3339(token.until).as_str()),
         ]))?);
     }
@@ -284,12 +286,15 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
         return Ok(out::line(secret.as_str())?);
     }
 
-    let usage = match added.line.as_str() {
+    // There is no login line while the API port is off.
+    let usage = match response.line.as_str() {
         "" => "The API port is off, so use it with Consul's API, as CONSUL_HTTP_TOKEN.".to_owned(),
         line => format!("The program logs in with:\n\n    coffer login {line} --token-file FILE"),
     };
     Ok(out::line(format_args!(
-        "This token is shown only once. Save it in a file that only the program can read:\n\n    {}\n\n{usage}\n\nIt expires at {}. To revoke it sooner: coffer access token rm {}\n{permissions}",
+        "This token is shown only once. Save it in a file that only the program can read:\n\n    \
+         {}\n\n{usage}\n\n\
+         It expires at {}. To revoke it sooner: coffer access token rm {}\n{permissions}",
         secret.as_str(),
         human::rfc3339_seconds(token.until),
         token.id

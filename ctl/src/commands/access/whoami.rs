@@ -35,11 +35,12 @@ fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
         name if caller.is_suspended => format!("{name} (suspended)"),
         name => name.to_owned(),
     };
-    let limits = caller.limits.iter().map(|limit| {
-        let interval = format!("one more every {} s", limit.every_secs);
-        format!("{} of {} {} left, {interval}", limit.remaining, limit.burst, limit.operation)
-    });
-    let limits: Vec<_> = limits.collect();
+
+    let mut limits = Vec::new();
+    for limit in &caller.limits {
+        let balance = format!("{} of {} {} left", limit.remaining, limit.burst, limit.operation);
+        limits.push(format!("{balance}, one more every {} s", limit.every_secs));
+    }
 
     let lines = [
         format!("Identity:  {}", with_expiry(&identity, caller.identity_until)),
@@ -118,9 +119,7 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
         out::progress(json!({ "Allowed": allowed, "Explanation": reason, "Services": services }))?;
     } else {
         out::progress(if response.allowed { "yes" } else { "no" })?;
-        if let Some(reason) = reason {
-            out::progress(reason)?;
-        }
+        reason.iter().try_for_each(out::progress)?;
         if args.explain && !response.services.is_empty() {
             let services = response.services.join(", ");
             out::progress(format_args!("A new value would reach these services: {services}."))?;
@@ -148,7 +147,8 @@ fn explanation(
         return format!("No role has {permission}; see 'coffer access roles'.");
     };
 
-    // Any binding is enough to see what has no name, such as a node. Other verbs need one on '*'.
+    // Some kinds of object, such as nodes, are not granted by name. Seeing them takes a binding
+    // over any names, and every other verb takes a binding over '*'.
     let names = if kind.has_names() { name } else { "*" };
     let needs_any_binding = !kind.has_names() && verb == Verb::See;
     let scope = if needs_any_binding { "any names" } else { names };
@@ -157,7 +157,8 @@ fn explanation(
     let identity = if identity.is_empty() { "IDENTITY" } else { identity };
     let granters = response.granters.iter().map(String::as_str).chain(["root on a manager"]);
     format!(
-        "This requires one of these roles over {scope}: {}.\nWho can grant it: {}.\n\n    coffer access grant {identity} {smallest_role} '{example}'",
+        "This requires one of these roles over {scope}: {}.\nWho can grant it: {}.\n\n    \
+         coffer access grant {identity} {smallest_role} '{example}'",
         response.roles.join(", "),
         granters.collect::<Vec<_>>().join(", ")
     )

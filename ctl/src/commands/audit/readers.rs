@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::name::Folded;
 
-use super::record;
+use super::{CODE_INCOMPLETE, record};
 use crate::client::audit::{AuditQuery, AuditRecord, Part};
 use crate::client::{Client, Labels};
 use crate::exit::Failure;
@@ -22,7 +22,8 @@ const COLUMNS: &[Column] = &[
     hidden("FirstAt", "FIRST AT"),
     hidden("LastAt", "LAST AT"),
 ];
-/// The maximum number of summary lines. Readers beyond this limit are grouped as `(others)`.
+/// The maximum number of summary lines. Readers beyond this limit are grouped as `(others)`. It
+/// also limits how many gaps in the recorded opens are listed.
 const LINES_MAX: usize = 100_000;
 
 /// What the records of one summary line have in common.
@@ -49,8 +50,8 @@ struct Summary {
     gaps: BTreeSet<String>,
 }
 
-/// Fetches all matching records and prints a summary of them. Fails if any node's records are
-/// missing.
+/// Fetches all matching records and prints a summary of them, followed by the reasons why it may be
+/// incomplete. If the daemon reports that records are missing, fails after printing both.
 pub(super) async fn summarize(
     host: &Host,
     query: AuditQuery,
@@ -70,7 +71,7 @@ pub(super) async fn summarize(
             }
             Some(Part::Missing(text)) => {
                 summary.gaps.insert(text);
-                outcome = Err(Failure::silent(1));
+                outcome = Err(Failure::silent(CODE_INCOMPLETE));
             }
             Some(Part::Cursor(_)) | None => {}
         }
@@ -104,12 +105,12 @@ impl Summary {
         }
 
         for version in versions {
-            self.count(record, version);
+            self.tally(record, version);
         }
     }
 
     /// Adds a record to its line for one version, or to the gaps if it reports lost records.
-    fn count(&mut self, record: &AuditRecord, version: u64) {
+    fn tally(&mut self, record: &AuditRecord, version: u64) {
         let mut reader = record::who(record);
         let node = record::host(record);
         if let Some(open) = &record.open
@@ -122,8 +123,9 @@ impl Summary {
             return;
         }
 
-        // The outcome is a gRPC status code, so 0 means success.
+        // Classify the record by the method at the end of its call, such as `Copy`.
         let access = match record.call.rsplit('/').next() {
+            // The outcome is a gRPC status code, so 0 means success.
             _ if record.outcome != 0 => "refused",
             Some("CreateService" | "UpdateService") => "granted",
             Some("Copy") => "copied",
@@ -143,8 +145,8 @@ impl Summary {
             key = Key { reader: "(others)".to_owned(), node: "-".to_owned(), ..key };
         }
 
-        let empty = Accesses { times: 0, first_at: record.at, last_at: record.at };
-        let line = self.lines.entry(key).or_insert(empty);
+        let initial = Accesses { times: 0, first_at: record.at, last_at: record.at };
+        let line = self.lines.entry(key).or_insert(initial);
         line.times = line.times.saturating_add(record.times);
         line.first_at = line.first_at.min(record.at);
         line.last_at = line.last_at.max(record.at);

@@ -33,13 +33,17 @@ pub(super) fn append_row(mut page: Page, record: &AuditRecord) -> Page {
         return page;
     };
 
+    // Keep the line short: the header names the time zone, and the call's package is left out.
     let time = human::rfc3339_seconds(record.at).replace('T', " ").replace('Z', "");
     let caller = who(record);
     let call = record.call.rsplit('.').next().unwrap_or_default();
     let line = narrow_columns(&time, &caller, call) + &objects(record, ",");
 
+    // The outcome is a gRPC status code, so 0 means success.
     let has_failed = record.outcome != 0;
     let tone = if has_failed { Tone::Bad } else { Tone::Plain };
+
+    // Wrap the overflow again, because its indentation leaves less room.
     let lines = wrap(&line, width);
     page.line(tone, &lines[0]);
     if lines.len() > 1 {
@@ -50,7 +54,7 @@ pub(super) fn append_row(mut page: Page, record: &AuditRecord) -> Page {
     if has_failed {
         details.push(outcome(record));
     }
-    // The terminal has no UID column, so identify a local caller who has no name here.
+    // The terminal has no UID column, so add the UID of a local caller whose name is shown as "-".
     let has_local_uid = !has_no_caller(record) && !is_remote(record) && record.uid != NO_UID;
     if caller == "-" && has_local_uid {
         details.push(format!("uid {}", record.uid));
@@ -92,11 +96,12 @@ fn format_plain(record: &AuditRecord) -> String {
     format_columns([&time, &who(record), &uid, &pid, call, &outcome(record), &rest.join("   ")])
 }
 
-/// Returns the fields of a record for `--format`.
+/// Returns the fields of a record for `--format`. Every record has the same fields, so those that
+/// describe a file open are empty for an API call.
 pub(super) fn fields(record: &AuditRecord) -> Value {
     let open = record.open.as_ref();
     let service = service(record);
-    let object = record.objects.first();
+    let first_object = record.objects.first();
 
     // Use null when there is no caller, since UID 0 would mean root.
     let has_caller = !has_no_caller(record);
@@ -120,8 +125,8 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
         "Outcome": outcome(record),
         "Objects": record.objects.iter().map(|object| &object.id).collect::<Vec<_>>(),
         "ObjectNames": record.objects.iter().map(|object| &object.name).collect::<Vec<_>>(),
-        "Object": object.map_or("", |object| &object.id),
-        "ObjectName": object.map_or("", |object| &object.name),
+        "Object": first_object.map_or("", |object| &object.id),
+        "ObjectName": first_object.map_or("", |object| &object.name),
         "RequestID": record.request_id,
         "Index": record.index,
         "Node": record.node,

@@ -13,7 +13,7 @@ use crate::lines::LineFormat;
 use crate::{human, out};
 
 /// Prints a summary of each log, and fails if there are any problems. `since` holds the output of
-/// earlier runs of `coffer audit checkpoint`.
+/// earlier runs of `coffer audit checkpoint`, with one checkpoint on each line.
 pub(super) async fn verify(
     host: &Host,
     opens: bool,
@@ -49,8 +49,9 @@ pub(super) async fn verify(
         out::line(format.render(&fields, || out::printable(&format_summary(log)))?)?;
     }
 
-    for text in &response.past {
-        out::error_line(format_args!("earlier: {}", out::printable(text)));
+    // Problems that were found more than a week ago are shown, but do not fail the command.
+    for problem in &response.past {
+        out::error_line(format_args!("earlier: {}", out::printable(problem)));
     }
     fail_with(&response.problems)
 }
@@ -80,12 +81,12 @@ fn format_summary(log: &VerifiedLog) -> String {
     }
 
     let verb = if dropped == 1 { "was" } else { "were" };
-    let noun = if dropped == 1 { "record" } else { "records" };
     let knows_oldest_time = log.first_at != 0 && record_count(log) > 0;
     if knows_oldest_time {
         let time = human::rfc3339_seconds(log.first_at);
         format!("{summary}; {dropped} from before {time} {verb} dropped")
     } else {
+        let noun = if dropped == 1 { "record" } else { "records" };
         format!("{summary}; {dropped} older {noun} {verb} dropped")
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     target.write(identity.to_string().expose_secret().as_bytes())?;
     target.write(b"\n")?;
 
-    // Standard output may hold the private key, and the public key must then stay out of it.
+    // If standard output is being saved as the key file, nothing else may be written to it.
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
     if is_stdout {
@@ -38,7 +38,8 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     }
     out::line(recipient)?;
     out::error_line(format_args!(
-        "The private key is in {name}. Keep two copies outside the cluster; backups cannot be decrypted without it."
+        "The private key is in {name}. Keep two copies outside the cluster; backups cannot \
+         be decrypted without it."
     ));
     Ok(())
 }

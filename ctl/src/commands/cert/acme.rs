@@ -115,26 +115,28 @@ async fn create(client: &Client, args: &CreateAcmeKeyArgs) -> Result<(), Failure
     let request = CreateAcmeKeyRequest { profile, service, dns, ip, uses, ttl_secs };
     let created = client.create_acme_key(request).await?;
 
-    let secret = Zeroizing::new(created.hmac_key);
+    let hmac_key = Zeroizing::new(created.hmac_key);
     let directory = created.directory.as_str();
     let id = &created.id;
-    let hmac_key = secret.as_str();
+
+    // There is no directory URL while the API port is off.
     if directory.is_empty() {
         out::error_line(
-            "WARNING: the API port is off, so clients cannot connect yet. To turn it on: coffer cluster update --api-addr 0.0.0.0:2376",
+            "WARNING: the API port is off, so clients cannot connect yet. To turn it on: \
+             coffer cluster update --api-addr 0.0.0.0:2376",
         );
     }
 
     if format.is_json() {
-        return Ok(out::json(&NewAcmeKey { directory, id, hmac_key })?);
+        return Ok(out::json(&NewAcmeKey { directory, id, hmac_key: hmac_key.as_str() })?);
     }
 
-    let directory =
-        if directory.is_empty() { "https://MANAGER:2376/acme/directory" } else { directory };
+    let url = if directory.is_empty() { "https://MANAGER:2376/acme/directory" } else { directory };
     Ok(out::line(format_args!(
-        "Directory:  {directory}\nKey ID:     {id}\nHMAC key:   {hmac_key}\n\n\
+        "Directory:  {url}\nKey ID:     {id}\nHMAC key:   {}\n\n\
          The HMAC key is shown only once. The client must also trust the API port's CA:\n\n    \
-         coffer cluster api --ca > api.pem"
+         coffer cluster api --ca > api.pem",
+        hmac_key.as_str()
     ))?)
 }
 

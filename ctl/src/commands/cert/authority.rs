@@ -75,6 +75,7 @@ pub(super) async fn run(host: &Host, args: AuthorityArgs) -> Result<(), Failure>
 
 /// Replaces the signing CA, or takes a step of a root rotation and follows its progress.
 async fn rotate(host: &Host, client: &Client, args: &RotateAuthorityArgs) -> Result<(), Failure> {
+    // The argument parser allows at most one of these flags.
     let step = match args {
         RotateAuthorityArgs { root: true, .. } => CertRotation::Root,
         RotateAuthorityArgs { compromised: true, .. } => CertRotation::Compromised,
@@ -84,6 +85,7 @@ async fn rotate(host: &Host, client: &Client, args: &RotateAuthorityArgs) -> Res
         _ => CertRotation::Signer,
     };
 
+    // These two steps can break connections, because they stop trusting the old root.
     if (args.compromised || args.finish) && !args.yes {
         out::error_line(
             "The old root's certificates will no longer be trusted, even those still in use.",
@@ -159,8 +161,8 @@ async fn watch(
         if status.needs_operator {
             break;
         }
-        if let Some(first) = status.waiting_for.first() {
-            progress.show(&format!("waiting ({} left): {first}", status.waiting_count))?;
+        if let Some(blocker) = status.waiting_for.first() {
+            progress.show(&format!("waiting ({} left): {blocker}", status.waiting_count))?;
         }
 
         sleep(POLL_INTERVAL).await;
@@ -217,10 +219,13 @@ fn append_blockers(page: &mut Page, status: &CertAuthorityStatus) {
     for blocker in &status.waiting_for {
         page.entry(Tone::Plain, "  - ", blocker);
     }
+
+    // The daemon may list only some of the blockers, but it counts them all.
     let listed_count = saturate::<u64>(status.waiting_for.len());
     if status.waiting_count > listed_count {
         page.line(Tone::Faint, &format!("  and {} more", status.waiting_count - listed_count));
     }
+
     if status.needs_operator {
         advice.lines().for_each(|line| page.line(Tone::Warning, line));
     }

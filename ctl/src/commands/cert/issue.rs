@@ -37,6 +37,7 @@ pub(super) async fn issue(host: &Host, args: IssueArgs) -> Result<(), Failure> {
 
     let expires =
         format!("{} ({})", timestamp(cert.expires_at), format_relative_time(cert.expires_at));
+    // This is a shell pattern for the four files, not a real path.
     let files = args.output.join("{cert,key,both,ca}.pem");
     let mut page = Page::for_stdout();
     page.entry(Tone::Plain, "Serial:  ", &cert.serial);

@@ -100,7 +100,7 @@ pub(super) async fn inspect(
 }
 
 /// Revokes certificates by serial number. On a terminal, it first shows them and asks, unless `yes`
-/// is set.
+/// is set. With `is_unlisted`, the cluster also accepts serial numbers that it has no record of.
 pub(super) async fn revoke(
     host: &Host,
     reason: &str,

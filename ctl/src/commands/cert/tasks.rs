@@ -33,6 +33,7 @@ const COLUMNS: &[Column] = &[
     hidden("ExpiresAt", "EXPIRES AT"),
 ];
 
+/// The maximum number of reasons that are listed below the table.
 const REASONS_SHOWN: usize = 20;
 /// How long to wait for one more task to switch. A connected node takes under a second.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
@@ -57,12 +58,13 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
         ));
     }
 
-    // A task that is still waiting for its certificate has no serial to print.
+    // `--quiet` prints only serials, and a task that is waiting for its certificate has none.
     if format == Format::Ids {
         certs.retain(|cert| !cert.serial.is_empty());
     }
     certs.sort_by(|a, b| natural_order::compare(&a.task, &b.task));
 
+    // Collect each distinct reason once. A row with an error is already explained by that column.
     let explained = certs.iter().filter(|cert| !cert.reason.is_empty() && cert.error.is_empty());
     let reasons: BTreeSet<_> = explained.map(|cert| cert.reason.clone()).collect();
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)?;
@@ -96,13 +98,15 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     client.call(api::certs::RENEW, request).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
 
-    // A task that is missing from a truncated list may still be running.
+    // Check that no task has stopped. A truncated list cannot show this, because a task that is
+    // missing from it may still be running.
     let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();
     if omitted == 0
         && let Some(stopped) = before.iter().find(|old| !running.contains(&old.task_id))
     {
         return Err(Failure::new(format_args!(
-            "task {} stopped during the renewal. Its node may have restarted, or its program may not handle the signal sent on renewal; see 'coffer service ps {service}'",
+            "task {} stopped during the renewal. Its node may have restarted, or its program may \
+             not handle the signal sent on renewal; see 'coffer service ps {service}'",
             stopped.task
         )));
     }
@@ -151,7 +155,8 @@ pub(crate) async fn add_certificate_errors(
     Ok(())
 }
 
-/// Polls until every task has switched or reported a failure, or until progress stalls.
+/// Polls until every task has switched or reported a failure, or until progress stalls, and returns
+/// the last response. `before` is the list from before the renewal, whose errors do not count.
 async fn wait(
     client: &Client,
     service: &str,
