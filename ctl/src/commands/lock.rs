@@ -145,7 +145,9 @@ async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failu
     Ok(())
 }
 
-/// Shows the unlock key, and activates it if it is pending.
+/// Shows the unlock key. With `--rotate`, creates a new key first.
+///
+/// A new key is pending until it has been printed, and only then is it activated.
 pub(crate) async fn unlock_key(
     host: &Host,
     dialect: Dialect,
@@ -161,13 +163,14 @@ pub(crate) async fn unlock_key(
         return Ok(print_key(args, dialect, "", &active.ok_or(LockError::NoKey)?)?);
     };
 
-    // Without `--rotate`, a pending key was left behind by a command that did not finish.
+    // Without `--rotate`, a pending key was left behind by a command that did not finish. Only in
+    // that case is the key that it replaces shown too.
     let previous = active.as_ref().filter(|active| !args.rotate && **active != pending.text);
     let is_script = args.quiet || args.format.is_json();
-    if is_script && let Some(active) = previous {
+    if is_script && let Some(previous) = previous {
         // The script probably pipes the key into `cluster unlock`. It needs the active key and
         // would not save a new one, so leave the new key pending.
-        print_key(args, dialect, "", active)?;
+        print_key(args, dialect, "", previous)?;
         out::error_line(STILL_PENDING);
         return Ok(());
     }

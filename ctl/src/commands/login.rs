@@ -77,11 +77,13 @@ pub(crate) async fn login(selection: &HostSelection, mut args: LoginArgs) -> Res
     context::set_current(Some(&name))?;
     match HostSelection::overriding_variable() {
         Some(variable) => out::error_line(format_args!(
-            "{variable} is set and overrides this context; unset it, or add '--context {}' to your commands.",
+            "{variable} is set and overrides this context; unset it, or add '--context {}' to \
+             your commands.",
             name.as_str()
         )),
         None => out::line(
-            "This is now your current context. Run 'coffer whoami' to see your permissions,\nor 'coffer context use local' to switch back to this machine.",
+            "This is now your current context. Run 'coffer whoami' to see your permissions,\n\
+             or 'coffer context use local' to switch back to this machine.",
         )?,
     }
     Ok(())
@@ -120,7 +122,8 @@ fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context,
         return Err(LoginError::Taken(name.as_str().to_owned()).into());
     }
 
-    // The login fills in the root, the identity and the expiry. Its method carries over.
+    // `create_session` fills in the root, the identity and the expiry. The SSH key and the provider
+    // are kept, so that the previous login method remains the default.
     Ok(Context {
         name,
         addrs: vec![line.addr.clone()],
@@ -138,7 +141,8 @@ fn default_name(addr: &str) -> Result<ContextName, ContextError> {
     ContextName::parse(host).or_else(|_| ContextName::parse("cluster"))
 }
 
-/// Creates a session and saves it with its context. `code` is an invitation's code, or empty.
+/// Creates a session, saves it with its context, and returns the context's name. `code` is an
+/// invitation's code, or empty if there is no invitation.
 async fn create_session(
     mut context: Context,
     root: RootDigest,

@@ -41,16 +41,14 @@ const FILTERS: &[&str] = &["id", "label", "name", "node.label", "role"];
 /// Runs a `coffer node` subcommand.
 pub(crate) async fn run(host: &Host, command: NodeCommand) -> Result<(), Failure> {
     match command {
-        NodeCommand::Ls { list: args, filter, read: consistency } => {
-            list(&host.with_consistency(consistency), &args, &filter).await
+        NodeCommand::Ls { list: args, filter, read } => {
+            list(&host.with_consistency(read), &args, &filter).await
         }
-        NodeCommand::Ps { list, read: consistency, references } => {
-            let host = host.with_consistency(consistency);
-            tasks::list(&host, &list, TaskScope::Nodes(&references)).await
+        NodeCommand::Ps { list: args, read, references } => {
+            tasks::list(&host.with_consistency(read), &args, TaskScope::Nodes(&references)).await
         }
-        NodeCommand::Inspect { pretty, format, read: consistency, references } => {
-            let host = host.with_consistency(consistency);
-            inspect(&host, pretty, format.as_deref(), &references).await
+        NodeCommand::Inspect { pretty, format, read, references } => {
+            inspect(&host.with_consistency(read), pretty, format.as_deref(), &references).await
         }
         NodeCommand::Promote { references } => {
             change_role(host, &references, NodeRole::Manager).await

@@ -103,6 +103,7 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     match &args.output {
         Some(file) => Ok(private_file::replace(file, value)?),
         None if is_terminal => {
+            // A terminal gets only text, and `out::line` adds the final newline back.
             let text =
                 str::from_utf8(value).map_err(|_| DeliveryError::NotText(args.secret.clone()))?;
             Ok(out::line(text.strip_suffix('\n').unwrap_or(text))?)
@@ -155,6 +156,7 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
     } else {
         let variables = fetch_variables(&selection.host()?, &args, &overrides).await?;
         for Variable { name, source, value } in variables {
+            // A zero byte would end the variable's value.
             if value.expose().contains(&0) {
                 return Err(DeliveryError::ZeroByte(source).into());
             }
@@ -174,6 +176,7 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
 }
 
 /// Returns the variables of the selected folders, followed by those that were named one by one.
+/// A folder's variable is left out if `overrides` sets it.
 async fn fetch_variables(
     host: &Host,
     args: &ExecArgs,
@@ -186,7 +189,7 @@ async fn fetch_variables(
         }
     }
 
-    let (secrets, fields): (Vec<_>, Vec<_>) =
+    let (references, fields): (Vec<_>, Vec<_>) =
         selections.iter().map(|selection| parse_selection(selection)).collect::<Result<_, _>>()?;
 
     // Without any flags, use the folders that the user has approved for this project.
@@ -194,19 +197,22 @@ async fn fetch_variables(
     let prefixes = if has_flags { args.prefixes.clone() } else { project::approved_folders(host)? };
 
     let client = Client::connect(host).await?;
+
+    // If two folders set the same variable, the later one wins.
     let mut from_folders = BTreeMap::new();
     for pattern in &prefixes {
         for variable in prefix::variables(&client, pattern).await? {
             from_folders.insert(variable.name.clone(), variable);
         }
     }
-    // A variable that the user sets explicitly replaces the folder's, which then needs no check.
+
+    // Drop the variables that the user sets explicitly first, so that they cannot be refused.
     from_folders.retain(|name, _| !names.contains(name) && !overrides.contains_key(name.as_str()));
     let mut variables: Vec<_> = from_folders.into_values().collect();
     refuse_dangerous(&variables, &args.allow)?;
 
-    let values = client.read_all(&secrets).await?;
-    for ((name, mut secret), field) in names.into_iter().zip(values).zip(&fields) {
+    let secrets = client.read_all(&references).await?;
+    for ((name, mut secret), field) in names.into_iter().zip(secrets).zip(&fields) {
         select(&mut secret, field.as_ref())?;
         variables.push(Variable { name, source: secret.name.to_string(), value: secret.value });
     }

@@ -99,6 +99,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         (None, _) if is_external => return Err(RootError::NoExternalCertificate.into()),
         // Without a certificate, the managers generate the new root.
         (None, None) => (String::new(), None),
+        // An external CA keeps its own key.
         (Some(certificate), None) if is_external => (read_certificate(certificate)?, None),
         (Some(_), None) => return Err(RootError::NoKey.into()),
         (None, Some(_)) => return Err(RootError::NoCertificate.into()),
@@ -117,7 +118,8 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     for name in client.rotate_root(request).await? {
         out::error_line(format_args!(
-            "Manager {name} was unreachable and has been demoted, so that the other managers can rotate their peer keys."
+            "Manager {name} was unreachable and has been demoted, so that the other managers can \
+             rotate their peer keys."
         ));
     }
     follow(&client, args.detach, args.quiet).await

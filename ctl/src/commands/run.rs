@@ -149,6 +149,7 @@ async fn build_spec(
         command: args.command,
         env,
         certificates: args.certificates.grants(),
+        // The spec holds only the digest, so that reading it does not reveal the key.
         client_digest: digest(&SHA256, key).as_ref().try_into().ok(),
         ..TaskSpec::default()
     };

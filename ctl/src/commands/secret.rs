@@ -148,6 +148,7 @@ async fn roll_back(host: &Host, class: Class, args: RollbackSecretsArgs) -> Resu
 async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failure> {
     let schedule = NewSchedule::parse(class, &args)?;
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
+    // The name may be omitted only with `--from-dir`.
     let name = name.unwrap_or_default();
 
     let mut values = if let Some(length) = args.content.generate {
@@ -176,6 +177,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         is_object: args.content.json || args.content.field.is_some() || user.is_some(),
     };
 
+    // With `--if-missing`, an existing object is compared with the request instead of created.
     let find = async || compare(&client, class, &name, &options, &args.schedule).await;
     let create = async || {
         let ids = client.create_secrets(class, values, &options).await?;
@@ -189,8 +191,8 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
     Ok(out::text(ids.into_iter().map(|id| id + "\n").collect::<String>())?)
 }
 
-/// Compares the settings that were given with those of an existing object. Its value and the date
-/// that belongs to it are left out, because a rotation changes them.
+/// Compares the requested settings with those of the object called `name`, or returns `None` if
+/// there is none. The value and its expiry date are not compared, because a rotation changes them.
 async fn compare(
     client: &Client,
     class: Class,
@@ -198,10 +200,10 @@ async fn compare(
     options: &CreateOptions,
     schedule: &ScheduleArgs,
 ) -> Result<Option<Existing<Vec<String>>>, Failure> {
-    // A name can also be the start of another object's ID.
-    let secret = found(client.inspect_secret(class, name).await)?;
-    let secret = secret.filter(|secret| Folded::of(&secret.spec().name) == Folded::of(name));
-    let Some(secret) = secret else { return Ok(None) };
+    // The lookup can also match another object whose ID starts with `name`.
+    let candidate = found(client.inspect_secret(class, name).await)?;
+    let same_name = candidate.filter(|secret| Folded::of(&secret.spec().name) == Folded::of(name));
+    let Some(secret) = same_name else { return Ok(None) };
 
     let spec = secret.spec();
     let current = secret.versions.iter().find(|version| version.number == secret.current);

@@ -31,6 +31,7 @@ pub(super) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
 
 /// Splits off the first value, returning it and the rest of the input. This only finds the end of
 /// the value, which is the first delimiter outside strings and brackets, and does not validate it.
+/// Returns `None` if the value is empty, or if a string or bracket is left open.
 fn split_value(json: &str) -> Option<(&str, &str)> {
     let json = json.trim_start_matches(BLANKS);
     let mut depth = 0_usize;
@@ -54,9 +55,9 @@ fn split_value(json: &str) -> Option<(&str, &str)> {
     }
 
     let is_complete = depth == 0 && !in_string;
-    let (value, after) = json.split_at_checked(end)?;
+    let (value, rest) = json.split_at_checked(end)?;
     let value = value.trim_end_matches(BLANKS);
-    (is_complete && !value.is_empty()).then_some((value, after))
+    (is_complete && !value.is_empty()).then_some((value, rest))
 }
 
 /// Decodes a JSON string literal.

@@ -65,20 +65,22 @@ impl Version {
 
 /// Parses a secret's metadata. The mount's settings become the secret's own, because changing the
 /// destination mount would affect secrets that are not being imported.
+///
+/// Returns `None` if the response is malformed.
 pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1::KvMetadata> {
     let Envelope::<Metadata> { data } = serde_json::from_str(response).ok()?;
     let secret = Settings::parse(response)?;
 
-    // The limit must be high enough for every version, even if it was lowered or the mount's is
-    // unknown.
+    // A limit of 0 selects the default, and is kept if all the versions fit. Otherwise, raise the
+    // limit to fit them, since it may have been lowered or the mount's may be unknown.
     let limit = secret.max_versions.max(mount.max_versions);
     let count = u32::try_from(data.versions.len()).ok()?;
-    let is_default = limit == 0 && count <= VersionLimit::PATH_DEFAULT.versions();
+    let keeps_default = limit == 0 && count <= VersionLimit::PATH_DEFAULT.versions();
 
-    // In both settings, 0 means that none is set. The shorter of two lifetimes applies.
+    // A lifetime of 0 means that none is set. If both are set, the shorter one applies.
     let lifetimes = [secret.delete_after_secs()?, mount.delete_after_secs()?];
     let settings = v1::KvSettings {
-        max_versions: Some(if is_default { 0 } else { limit.max(count).min(VERSIONS_KEPT_MAX) }),
+        max_versions: Some(if keeps_default { 0 } else { limit.max(count).min(VERSIONS_KEPT_MAX) }),
         cas_required: Some(secret.cas_required || mount.cas_required),
         delete_after_secs: Some(lifetimes.into_iter().filter(|secs| *secs > 0).min().unwrap_or(0)),
     };

@@ -75,6 +75,7 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
     })?;
 
     let mut target = Target::open(host, &args.import, &[Class::Secret]).await?;
+    // Every secret in Vault is a JSON object.
     target.has_objects = true;
 
     // A stack of paths to visit. A trailing slash marks a directory, and the empty path is the
@@ -131,15 +132,12 @@ impl Source {
         Ok(Self { server, mount, settings })
     }
 
-    /// Imports one secret. It may not exist, because the requested path may name only a directory.
-    async fn import(
-        &self,
-        target: &mut Target,
-        path: &str,
-        escapes: bool,
-    ) -> Result<(), PathError> {
-        let name = format!("{}/{path}", self.mount.path);
-        let name = if escapes { escape_path(&name) } else { name };
+    /// Imports one secret, with its history if that is available. A missing secret is not an error,
+    /// because the requested path may name only a directory. `escape` is `--escape-names`.
+    async fn import(&self, target: &mut Target, path: &str, escape: bool) -> Result<(), PathError> {
+        let full_path = format!("{}/{path}", self.mount.path);
+        let name = if escape { escape_path(&full_path) } else { full_path };
+
         // A KV version 1 engine has no history.
         let Some(endpoint) = self.mount.v2_path(&format!("metadata/{path}")) else {
             return self.import_current(target, path, name, "").await;
@@ -157,10 +155,10 @@ impl Source {
             status => return Err(response_error(status, response.text())),
         };
 
-        let name = format!("{}{name}", target.prefix);
-        let history = SecretImport { source: self, path, name: &name, metadata };
+        let target_name = format!("{}{name}", target.prefix);
+        let history = SecretImport { source: self, path, name: &target_name, metadata };
         let status = Box::pin(history.import(target)).await?;
-        target.report.add_secret(path.to_owned(), name, status);
+        target.report.add_secret(path.to_owned(), target_name, status);
         Ok(())
     }
 

@@ -74,6 +74,7 @@ pub(super) async fn log_in(
     flow: Flow,
     invitation: &str,
 ) -> Result<(String, ManagerResponse<LoginResponse>), Failure> {
+    // PKCE (RFC 7636): only the digest of the verifier is sent until the code is redeemed.
     let verifier = Zeroizing::new(random::hex::<32>());
     let pkce_challenge = encode_url(digest(&SHA256, verifier.as_bytes()).as_ref());
     let request = ChallengeRequest {
@@ -81,8 +82,8 @@ pub(super) async fn log_in(
         device_challenge: matches!(flow, Flow::Device).then(|| pkce_challenge.clone()),
     };
 
-    let start = retry_while_unavailable(|| client.challenge(request.clone())).await?.body;
-    let provider = start.provider.ok_or(BrowserError::NoProvider)?;
+    let challenge = retry_while_unavailable(|| client.challenge(request.clone())).await?.body;
+    let provider = challenge.provider.ok_or(BrowserError::NoProvider)?;
 
     // Both flows end by giving the manager a code, which is useless without the verifier.
     let redeem = async |code: &str, port: u16| {
@@ -102,7 +103,7 @@ pub(super) async fn log_in(
             redeem(&code, port).await?
         }
         Flow::Device => {
-            let codes = start.device.ok_or(BrowserError::NoProvider)?;
+            let codes = challenge.device.ok_or(BrowserError::NoProvider)?;
             // This flow has no redirect, and so no port.
             wait_for_approval(&codes, || redeem(&codes.device_code, 0)).await?
         }
@@ -149,7 +150,8 @@ where
     Err(BrowserError::Expired.into())
 }
 
-/// Sends the browser to the provider. Returns the code, and the port that received it.
+/// Sends the browser to the provider and waits for its redirect to a local port. Returns the
+/// authorization code, and the port that received it.
 async fn authorize(
     provider: &Provider,
     session: &KeyDigest,
@@ -176,7 +178,8 @@ async fn authorize(
     let url = web::with_query(url.as_str(), &params);
 
     out::error_line(format_args!(
-        "Log in with a browser on this machine:\n\n    {url}\n\nIf this machine has none, press Ctrl-C and add --device, if your admin allows it."
+        "Log in with a browser on this machine:\n\n    {url}\n\n\
+         If this machine has none, press Ctrl-C and add --device, if your admin allows it."
     ));
     browser::open(&url);
 

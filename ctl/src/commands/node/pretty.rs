@@ -9,7 +9,7 @@ use crate::client::Labels;
 use crate::human::{self, NS_PER_SEC};
 use crate::out;
 
-const NANO_CPUS: u64 = 1_000_000_000;
+const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
 
 /// Renders a node with one line per known field.
 pub(super) fn text(node: &Node, now_ns: i64) -> String {
@@ -27,6 +27,8 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
         ("Address", &node.addr),
         ("Certificate", &certificate(node.certificate_expiry, now_ns)),
     ];
+
+    // A worker has no Raft status, so its section is omitted.
     let raft_status = manager_status(node);
     let manager: &[_] = match raft_status.as_str() {
         "" => &[],
@@ -36,11 +38,12 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
 
     // An amount is 0 until the node has reported it.
     let if_reported = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
-    let cpus = if_reported(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
+    let cpus = if_reported(node.nano_cpus, (node.nano_cpus / NANO_CPUS_PER_CPU).to_string());
     let memory = if_reported(node.memory_bytes, format!("{} MiB", node.memory_bytes >> 20));
     let platform = [("Operating System", node.os.as_str()), ("Architecture", &node.architecture)];
     let engine = [("Engine Version", &*node.engine_version), ("Runs", supported_task_kinds(node))];
 
+    // The fields of a section without a heading appear at the top level.
     let sections = [
         format_section("", &[("ID", &node.id)]),
         labels("Labels", &node.labels),
@@ -141,7 +144,7 @@ mod tests {
             manager: Some(ManagerStatus { leader: true, ..ManagerStatus::default() }),
             os: "linux".to_owned(),
             architecture: "x86_64".to_owned(),
-            nano_cpus: 2 * NANO_CPUS,
+            nano_cpus: 2 * NANO_CPUS_PER_CPU,
             memory_bytes: 3 << 30,
             engine_labels: Labels::from([("rack".to_owned(), "a\n1".to_owned())]),
             engine_silent_since: SEC,

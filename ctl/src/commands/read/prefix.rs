@@ -34,21 +34,21 @@ enum PrefixError {
 pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Variable>, Failure> {
     let mut variables = Vec::new();
     for secret in read_matching(client, names).await? {
-        // `rest` is empty if `names` is one exact name.
-        let rest = secret.name.as_str().get(names.prefix().len()..).unwrap_or_default();
+        // The part of the name after the prefix, which is empty if `names` is one exact name.
+        let suffix = secret.name.as_str().get(names.prefix().len()..).unwrap_or_default();
         if !secret.is_object {
-            let text = if rest.is_empty() { secret.name.last_segment() } else { rest };
-            // Only paths are case-sensitive.
-            let text =
-                if secret.name.is_path() { text.to_owned() } else { text.to_ascii_uppercase() };
-            variables.push(variable(&text, secret.name.to_string(), secret.value)?);
+            let stem = if suffix.is_empty() { secret.name.last_segment() } else { suffix };
+            // A path keeps its case, because only paths are case-sensitive.
+            let name =
+                if secret.name.is_path() { stem.to_owned() } else { stem.to_ascii_uppercase() };
+            variables.push(variable(&name, secret.name.to_string(), secret.value)?);
             continue;
         }
 
         for (field, value) in fields::split(secret.value.expose())? {
             let source = format!("{} (field {})", secret.name, field.escape_debug());
-            let text = if rest.is_empty() { field } else { format!("{rest}_{field}") };
-            variables.push(variable(&text.to_ascii_uppercase(), source, value.into())?);
+            let name = if suffix.is_empty() { field } else { format!("{suffix}_{field}") };
+            variables.push(variable(&name.to_ascii_uppercase(), source, value.into())?);
         }
     }
 

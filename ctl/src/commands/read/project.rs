@@ -46,21 +46,25 @@ fn find_file() -> Result<PathBuf, Failure> {
 /// Returns the folders of the nearest project file, once the user has approved them.
 pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
     let path = find_file()?;
-    let shown = out::printable(&path.to_string_lossy());
+    let file = out::printable(&path.to_string_lossy());
     // The file may be a link to a private one, so errors do not quote it.
     let bytes = plaintext::read_file(&path, FILE_BYTES_MAX).ok();
-    let folders = bytes.and_then(|bytes| parse(&bytes)).ok_or_else(|| {
-        Failure::new(format_args!("{shown} must contain only a list of 1 to {FOLDERS_MAX} folders, such as: folders: [dev/shop/]"))
-    })?;
+    let Some(folders) = bytes.and_then(|bytes| parse(&bytes)) else {
+        return Err(Failure::new(format_args!(
+            "{file} must contain only a list of 1 to {FOLDERS_MAX} folders, such as: \
+             folders: [dev/shop/]"
+        )));
+    };
 
     let names: Vec<_> = folders.iter().map(|folder| quoted(folder.prefix())).collect();
-    let request = format!("{shown} asks for the secrets in {} from {host}", names.join(" and "));
+    let request = format!("{file} asks for the secrets in {} from {host}", names.join(" and "));
     // Approve the cluster's root too, because a context's name can be reused for another cluster.
     let approval = format!("{request}\n{}", host.context().map_or("", |context| &context.root));
 
-    let approvals = context::create_contexts_dir()?.with_file_name("projects");
+    // Each project file has one record, which is named after the digest of its path.
+    let approvals_dir = context::create_contexts_dir()?.with_file_name("projects");
     let path_digest = digest(&SHA256, path.as_os_str().as_encoded_bytes());
-    let record = approvals.join(HEXLOWER.encode(path_digest.as_ref()));
+    let record = approvals_dir.join(HEXLOWER.encode(path_digest.as_ref()));
     if fs::read_to_string(&record).is_ok_and(|stored| stored == approval) {
         return Ok(folders);
     }
@@ -72,10 +76,11 @@ pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
         )));
     }
     out::error_line(format_args!("{request}."));
-    // This is a terminal, so the explanation for scripts is never shown.
+    // There is no `--yes` to skip this question. The text for scripts is empty, because they were
+    // rejected above.
     confirm::proceed(host, false, "")?;
 
-    private_file::create_dir(&approvals)?;
+    private_file::create_dir(&approvals_dir)?;
     context::write(&record, &approval)?;
     Ok(folders)
 }

@@ -65,12 +65,14 @@ pub(super) async fn watch(
         if last.as_ref() != Some(&rotation) {
             changed_at = Instant::now();
         }
+
         if !progress.is_on_terminal() && printed.insert(digest_line(&rotation)) {
             out::line(digest_line(&rotation))?;
         }
         show_step(&mut progress, &rotation)?;
-
         warn(warnings(&rotation).into_iter().filter(|text| printed.insert(text.clone())))?;
+
+        // If the rotation stalls, advise the operator, and then keep waiting without a timeout.
         status = match timeout_at(changed_at + STALL_TIMEOUT, changes.changed()).await {
             Ok(changed) => changed?,
             Err(_stalled) => {

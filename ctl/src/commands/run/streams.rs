@@ -86,7 +86,8 @@ impl Connection {
         }
     }
 
-    /// Writes the task's output until it exits. Each chunk of input that it takes reopens `window`.
+    /// Writes the task's output until it exits. Whenever the task acknowledges a chunk of input,
+    /// adds a permit to `window`, so that another chunk can be sent.
     async fn write_output(&mut self, window: &Semaphore) -> Result<AttachExit, RunError> {
         let cannot_write = |error| RunError::Stream("write the command's output", error);
         // Each becomes `None` once its reader is gone.
@@ -96,6 +97,7 @@ impl Connection {
         loop {
             let message =
                 self.output.next().await.map_err(|error| RunError::Lost(error.to_string()))?;
+            // `fd` is the stream's file descriptor in the task.
             let (fd, file, chunk) = match message.and_then(|message| message.kind) {
                 Some(Output::Stdout(chunk)) => (1, &mut stdout, chunk),
                 Some(Output::Stderr(chunk)) => (2, &mut stderr, chunk),
@@ -111,7 +113,7 @@ impl Connection {
             let Some(open_file) = file.clone() else { continue };
 
             match blocking(move || write_chunk(&open_file, &chunk)).await {
-                // The command finds its own pipe closed, as it would have without Coffer.
+                // The reader is gone. Close the command's pipe too, as would happen without Coffer.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                     *file = None;
                     self.input.send(Input::Closed(fd)).await.ok();

@@ -80,14 +80,16 @@ pub(super) async fn roll_back(
     timeout_ns: u64,
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let may_ask = to.is_empty() && std::io::stdin().is_terminal();
+    let can_prompt = to.is_empty() && std::io::stdin().is_terminal();
     let steps = match client.rollback_secrets(class, references, to, force).await {
-        // The managers ask for `--to` whenever a retry could go back two steps.
+        // The managers require explicit versions if repeating the command could roll back twice.
+        // On a terminal, let the user confirm the versions instead of failing.
         Err(error @ CallError::Refused { reason: Some(ErrorReason::VersionNeeded), .. })
-            if may_ask =>
+            if can_prompt =>
         {
-            let to = confirm_targets(host, &client, class, references).await?.ok_or(error)?;
-            client.rollback_secrets(class, references, to, force).await?
+            let confirmed =
+                confirm_targets(host, &client, class, references).await?.ok_or(error)?;
+            client.rollback_secrets(class, references, confirmed, force).await?
         }
         result => result?,
     };
@@ -171,9 +173,9 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
     } else {
         // Sending the version index makes the update fail if there is a concurrent change.
         let secret = client.inspect_secret(class, &reference).await?;
-        let labels =
-            apply_label_changes(class, secret.spec().labels.clone(), labels_add, &labels_rm)?;
-        Some((labels, secret.version_index))
+        let current = secret.spec().labels.clone();
+        let updated = apply_label_changes(class, current, labels_add, &labels_rm)?;
+        Some((updated, secret.version_index))
     };
 
     let expiry = expiry::change(&client, args.expiry).await?;
@@ -182,6 +184,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
         client.update_secret(class, &reference, change).await?;
     }
 
+    // The schedule has its own requests, so it is not changed atomically with the above.
     if args.rotate_off {
         let request = v1::ScheduledSecretRequest { reference: reference.clone(), force: false };
         client.call(api::secrets::UNSCHEDULE, request).await?;

@@ -59,6 +59,7 @@ async fn edit_config(host: &Host, reference: &str) -> Result<(), Failure> {
     let mut config = Client::connect(host).await?.inspect_secret(class, reference).await?;
     let is_object =
         config.versions.iter().any(|version| version.number == config.current && version.is_object);
+    // Show an object as formatted JSON, which is easier to edit.
     if is_object {
         config.data = [fields::pretty(&config.data)?.expose(), b"\n"].concat();
     }

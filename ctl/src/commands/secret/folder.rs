@@ -83,14 +83,14 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
     let second = list(&client, &args.second).await?;
 
     // Read only the values that are shown or compared. Each read needs permission, and is audited.
-    let mut needed = Vec::new();
+    let mut to_read = Vec::new();
     for (name, secret) in first.iter().chain(&second) {
         let is_compared = !args.names && first.contains_key(name) && second.contains_key(name);
         if args.show || is_compared {
-            needed.push(secret.clone());
+            to_read.push(secret.clone());
         }
     }
-    let secrets = client.read_all(&current_versions(&needed)).await.map_err(|error| {
+    let secrets = client.read_all(&current_versions(&to_read)).await.map_err(|error| {
         Failure::from(error).with_note("To compare only the names, pass --names.")
     })?;
     let values: BTreeMap<_, _> =
@@ -98,6 +98,7 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
 
     let mut rows = Vec::new();
     for name in first.keys().chain(second.keys()).collect::<BTreeSet<_>>() {
+        // A value is `None` if it was not read, so with `--names` alone no values differ.
         let [first_value, second_value] = [&args.first, &args.second]
             .map(|folder| values.get(format!("{folder}{name}").as_str()).copied());
         let difference = if !first.contains_key(name) {
@@ -131,7 +132,8 @@ fn value_cell(value: &[u8]) -> String {
         .map_or_else(|_| "(binary)".to_owned(), |text| text.escape_debug().to_string())
 }
 
-/// Runs `secret rm`. A folder is removed as one change, and so are secrets that programs follow.
+/// Runs `secret rm`. A whole folder, or secrets that running programs follow, are removed as one
+/// change after a confirmation. Other secrets are removed or purged directly.
 pub(super) async fn remove(
     host: &Host,
     references: &[String],
@@ -203,7 +205,9 @@ async fn removal_of(client: &Client, folder: &Folder) -> Result<Batch, Failure> 
     Ok(batch)
 }
 
-/// Gives each of `targets`, written as `NAME@VERSION`, that version again. Repeating it is harmless.
+/// Restores secrets under `prefix` to the versions in `targets`, as one change. Each target is
+/// `NAME@VERSION`, where a version of [`ABSENT`] removes the secret. Targets that already hold are
+/// skipped, so the command can safely be repeated.
 pub(super) async fn roll_back(
     host: &Host,
     prefix: &str,

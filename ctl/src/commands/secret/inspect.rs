@@ -72,16 +72,19 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
         time => format!("Certificate:       expires {}\n", human::rfc3339_seconds(time)),
     };
 
-    // Docker aligns the two differently, and this output imitates it.
+    // Docker aligns secrets with spaces and configs with tabs, and this output imitates it.
     match class {
         Class::Secret => format!(
-            "ID:                {id}\nName:              {name}\n{labels}\
-             Created at:        {created}\nUpdated at:        {updated}\n{expiry}\
-             {certificate}{rotation}{versions}"
+            "ID:                {id}\n\
+             Name:              {name}\n{labels}\
+             Created at:        {created}\n\
+             Updated at:        {updated}\n{expiry}{certificate}{rotation}{versions}"
         ),
         Class::Config => format!(
-            "ID:\t\t\t{id}\nName:\t\t\t{name}\n{labels}\
-             Created at:            \t{created}\nUpdated at:            \t{updated}\n\
+            "ID:\t\t\t{id}\n\
+             Name:\t\t\t{name}\n{labels}\
+             Created at:            \t{created}\n\
+             Updated at:            \t{updated}\n\
              {certificate}{versions}Data:\n{}\n",
             String::from_utf8_lossy(&secret.data)
         ),

@@ -22,6 +22,7 @@ pub(super) const UNCHANGED: u32 = 0;
 
 /// Rotates the objects and prints their new version numbers.
 pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Result<(), Failure> {
+    // Pair each name with the file that holds its new value, if there is one.
     let sources = if has_no_files(&args) {
         args.typed.iter().map(|name| (name.as_str(), None)).collect()
     } else {
@@ -42,7 +43,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
 
     // Create a pending or labeled version even if the value is unchanged, because a later
     // `activate` command or a service that follows the label expects that version to exist.
-    let is_named = !args.activate || !args.label.is_empty();
+    let needs_version = !args.activate || !args.label.is_empty();
     let rotation = Rotation {
         content: content_from_args(&args),
         is_active: args.activate,
@@ -50,7 +51,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         label: args.label,
         expires: expiry::date_ns(&client, args.expires).await?,
         expected: args.if_version,
-        only_changed: !args.force && !is_named,
+        only_changed: !args.force && !needs_version,
         force: args.force,
     };
 

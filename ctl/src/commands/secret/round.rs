@@ -116,7 +116,8 @@ fn conflict(args: &RotateArgs, status: &RotationStatus) -> Option<&'static str> 
     conflicts.into_iter().find_map(|(is_passed, flag)| is_passed.then_some(flag))
 }
 
-/// Waits until another round has succeeded, and returns the current version.
+/// Waits until more rounds have succeeded than in the status `before`, and returns the version that
+/// is then current. Fails if the round fails or is canceled, or if `timeout` expires.
 async fn wait_for_round(
     client: &Client,
     name: &str,
@@ -127,7 +128,7 @@ async fn wait_for_round(
 
     let mut poller = Poller::new(Instant::now(), timeout);
     loop {
-        let text = match client.inspect_secret(Class::Secret, name).await {
+        let progress_text = match client.inspect_secret(Class::Secret, name).await {
             Ok(secret) => match &secret.rotation {
                 Some(status) if status.rounds > before.rounds => return Ok(secret.current),
                 Some(status) => progress(name, before, status)?,
@@ -141,8 +142,8 @@ async fn wait_for_round(
                 return Err(Failure::from(error).with_note("The round's progress is unknown."));
             }
         };
-        if !poller.pause(name, &text).await {
-            return Err(RoundError::Timeout(name.to_owned(), text).into());
+        if !poller.pause(name, &progress_text).await {
+            return Err(RoundError::Timeout(name.to_owned(), progress_text).into());
         }
     }
 }

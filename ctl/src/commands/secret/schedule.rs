@@ -29,6 +29,7 @@ pub(super) struct NewSchedule {
 
 impl NewSchedule {
     /// Runs the daemon's checks on the flags, so that no secret is created if they are invalid.
+    /// Returns `None` if the flags do not ask for a schedule.
     pub(super) fn parse(class: Class, args: &CreateArgs) -> Result<Option<Self>, Failure> {
         let flags = &args.schedule;
         let content = &args.content;
@@ -59,7 +60,8 @@ impl NewSchedule {
             length: u32::try_from(length).ok(),
             ..request(args.name.as_deref().unwrap_or_default(), flags)
         };
-        // Without a current user, `next_user` returns the first of the two.
+        // With `--json`, the value is stored as given, so no user is added to it. Otherwise, an
+        // empty current user makes `next_user` return the first of the two.
         let first_user =
             if content.json { None } else { users.map(|users| users.next_user(b"").to_owned()) };
         Ok(Some(Self { request, first_user }))
@@ -184,8 +186,8 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         ("Waits for:", waits_for.to_owned()),
     ];
 
-    let rows = rows.iter().filter(|(_, text)| !text.is_empty());
-    let lines = rows.map(|(label, text)| format!(" {label:<18}{}\n", out::printable(text)));
+    let filled = rows.iter().filter(|(_, value)| !value.is_empty());
+    let lines = filled.map(|(label, value)| format!(" {label:<18}{}\n", out::printable(value)));
     lines.fold("Rotation:\n".to_owned(), |text, line| text + &line)
 }
 

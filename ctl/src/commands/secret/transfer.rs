@@ -38,7 +38,8 @@ pub(crate) async fn run(
     let plan = client.plan_transfer(transfer, source, target.clone()).await?;
     let changes_access = show_effects(std::slice::from_ref(&plan))?;
     if !plan.subscribers.is_empty() {
-        // Only the dry run of a batch says what would happen to the folder's subscribers.
+        // The plan does not say what would happen to the folder's subscribers, but the dry run of a
+        // batch does. Its prefix is empty, because `target` is a full name.
         let mut batch = Batch::new("");
         batch.transfer_to(transfer, plan.id.clone(), &target);
         print_notices(&batch.send(&client, true).await?);
@@ -70,7 +71,7 @@ async fn transfer_folder(
         return Err(Failure::new("one of these folders contains the other"));
     }
 
-    // Moving the folder back could not undo a merge.
+    // Refuse to merge folders in a move, because moving the folder back would not undo it.
     let is_move = transfer == Transfer::Move;
     if is_move && !folder::list_prefix(client, target.as_str()).await?.is_empty() {
         return Err(Failure::new(format_args!(

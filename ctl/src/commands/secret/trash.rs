@@ -132,7 +132,8 @@ async fn undelete_version(client: &Client, reference: &str, number: u32) -> Resu
     Ok(out::line(reference)?)
 }
 
-/// Restores the most recently deleted secret of each name with this prefix.
+/// Restores the most recently deleted secret of each name with this prefix. Names that are in use
+/// again are skipped, and reported as an error once the others are restored.
 async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
     let secrets = client.list_deleted(vec![("name".to_owned(), prefix.to_owned())]).await?;
     if secrets.is_empty() {
@@ -156,7 +157,8 @@ async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
     }
     let names: Vec<_> = conflicting.iter().map(|secret| secret.name.as_str()).collect();
     Err(Failure::new(format_args!(
-        "cannot undelete {}: the name is in use. Rename the existing secret first with 'coffer secret mv'",
+        "cannot undelete {}: the name is in use. Rename the existing secret first with \
+         'coffer secret mv'",
         names.join(", ")
     )))
 }

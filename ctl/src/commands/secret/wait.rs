@@ -9,6 +9,7 @@ use coffer_proto::v1::{self, CanaryState, ChangeState};
 use tokio::time::{Instant, sleep};
 
 use super::holders;
+use super::rotate::UNCHANGED;
 use crate::args::WaitFor;
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::verdict;
@@ -141,6 +142,7 @@ async fn watch(
             }
             result => result?,
         };
+        // A holder that has failed at any point must stay up for longer. See `settle_time`.
         was_failing |= secret.holder_states.contains_key("failing");
 
         match check_progress(class, &secret, version, goal)? {
@@ -191,6 +193,7 @@ fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     let count = |state: &str| secret.holder_states.get(state).copied().unwrap_or(0);
     let opened = count("opened");
     let stale = count("stale");
+    // A holder that has opened the version, or is stale, has received it too.
     let mut parts = vec![match opened + stale + count("delivered") {
         0 => format!("{canary}v{version} is current, and no running program has it"),
         delivered => format!("{canary}v{version} delivered to {delivered}, opened by {opened}"),
@@ -220,15 +223,15 @@ fn old_version_text(secret: &v1::Secret) -> String {
     }
 }
 
-/// Returns how far a version is from `goal`, or an error if it can no longer get there. Version 0
-/// stands for the current one.
+/// Returns how far a version is from `goal`, or an error if it can no longer get there.
+/// [`UNCHANGED`] stands for the current version.
 fn check_progress(
     class: Class,
     secret: &v1::Secret,
     version: u32,
     goal: Goal,
 ) -> Result<Progress, WaitError> {
-    if version != 0 && version != secret.current {
+    if version != UNCHANGED && version != secret.current {
         return check_canary(class, secret, version);
     }
     let Some(wait_for) = goal.holders else {
@@ -246,7 +249,8 @@ fn check_progress(
     if verdict.state() == ChangeState::Failed {
         let mut advice = verdict::advice(&verdict);
         if verdict.rollbacks.is_empty() {
-            advice += "\nAn earlier change may be the cause. To see when each secret last changed, run: coffer secret ls";
+            advice += "\nAn earlier change may be the cause. To see when each secret last changed, \
+                       run: coffer secret ls";
         }
         return Err(WaitError::Failing { name, version, lagging, advice });
     }
@@ -273,13 +277,14 @@ fn check_canary(class: Class, secret: &v1::Secret, version: u32) -> Result<Progr
             let testers = secret.holders.iter().filter(|holder| holder.version == version);
             let count: u64 = testers.map(holders::total).sum();
             let text = format!(
-                "watching the canary of v{version} (in use by {count} so far); Ctrl-C does not stop the canary"
+                "watching the canary of v{version} (in use by {count} so far); Ctrl-C does not \
+                 stop the canary"
             );
             let on_timeout = WaitError::CanaryRuns { class, name, version };
             Ok(Progress::Waiting { text, on_timeout })
         }
         CanaryState::Untested => Err(WaitError::Untested { class, name, version }),
-        // The version became current, so another one has replaced it since.
+        // Passing made the version current, so another one must have replaced it since.
         CanaryState::Passed => Err(WaitError::Replaced { name, version, current }),
         _ => Err(WaitError::Canary { name, outcome: holders::canary_text(canary), current }),
     }

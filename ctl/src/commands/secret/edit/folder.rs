@@ -47,11 +47,12 @@ pub(crate) async fn edit(
             return Err(failure);
         }
         // Offer to correct the file, because the edits would be lost with the draft.
-        let failure = failure.print();
+        let reported = failure.print();
         if !confirm::is_confirmed(host, "Edit again?") {
-            return Err(failure);
+            return Err(reported);
         }
     };
+    // Delete the plaintext file before waiting for a confirmation.
     drop(draft);
 
     // A script may change values without `--yes`, but not remove them.
@@ -97,7 +98,7 @@ fn compare(
 
     let mut after = BTreeMap::new();
     for dotenv::Variable { name, line, value } in variables {
-        // A line without '=' may be part of a value, so it is not quoted.
+        // A line without '=' may be part of a secret value, so the error does not quote it.
         let content = value.ok_or_else(|| format!("line {line}: expected NAME=value"))?;
         SecretName::parse(&format!("{folder}{name}"))
             .map_err(|error| format!("line {line}: {error}"))?;
@@ -111,6 +112,7 @@ fn compare(
         after.insert(name, content.text);
     }
 
+    // An emptied file is not taken as a request to remove every secret.
     if after.is_empty() && !before.is_empty() {
         return Err("the file is empty (to remove a whole folder, use 'coffer secret rm')".into());
     }

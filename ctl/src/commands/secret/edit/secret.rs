@@ -22,21 +22,21 @@ use crate::{context, out};
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let memory_dir = memory_dir()?;
     let client = Client::connect(host).await?;
-    let mut before = match client.read_secret(reference).await {
+    let mut original = match client.read_secret(reference).await {
         Err(error @ CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {
             return Err(suggest_folder(&client, reference, error.into()).await);
         }
         result => result?,
     };
-    // The editor may stay open for long, so `store` makes a new connection.
+    // The editor may stay open for a long time, so `store` makes a new connection.
     drop(client);
 
-    if before.is_object {
-        before.value = fields::pretty(before.value.expose())?.into();
+    if original.is_object {
+        original.value = fields::pretty(original.value.expose())?.into();
     }
 
-    let name = before.name.as_str();
-    let draft = Draft::create(&memory_dir, before.name.last_segment(), before.value.expose())?;
+    let name = original.name.as_str();
+    let draft = Draft::create(&memory_dir, original.name.last_segment(), original.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::read_or_prompt(Class::Secret, name, Some(&draft.file))?;
     // Delete the plaintext file as soon as it has been read.
@@ -44,16 +44,16 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
 
     // Editors add a trailing newline, which would change a password. Remove it unless the original
     // value had one.
-    if !before.value.expose().ends_with(b"\n") {
+    if !original.value.expose().ends_with(b"\n") {
         value.trim_newline();
     }
 
-    if value.expose() == before.value.expose() {
+    if value.expose() == original.value.expose() {
         return Ok(out::text(rotate::format_result(name, rotate::UNCHANGED))?);
     }
 
-    let expected = NonZeroU64::new(before.version_index);
-    let number = store(host, Class::Secret, name, expected, value, before.is_object).await?;
+    let expected = NonZeroU64::new(original.version_index);
+    let number = store(host, Class::Secret, name, expected, value, original.is_object).await?;
     Ok(out::text(rotate::format_result(name, number))?)
 }
 
