@@ -151,7 +151,9 @@ fn suggest_for_foreign_verb(error: &mut clap::Error) {
     let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
-    let meanings: &[(&str, &str)] = match verb.as_str() {
+
+    // Each alternative is one of our commands, and what it is for.
+    let alternatives: &[(&str, &str)] = match verb.as_str() {
         "set" | "put" | "write" => &[("create", "add one"), ("rotate", "give one a new value")],
         "get" | "show" | "cat" | "view" => &[("read", "print a value"), ("inspect", "see details")],
         "delete" => &[("rm", "remove one")],
@@ -166,12 +168,13 @@ fn suggest_for_foreign_verb(error: &mut clap::Error) {
         Some(secret) if invoked.get_name() == "coffer" => secret,
         _ => &invoked,
     };
-    let path = parent.get_bin_name().unwrap_or_default();
+    let parent_name = parent.get_bin_name().unwrap_or_default();
 
-    let tips = meanings
+    // Suggest only the commands that exist under this parent. `--help` is always available.
+    let tips = alternatives
         .iter()
         .filter(|(name, _)| *name == "--help" || parent.find_subcommand(name).is_some())
-        .map(|(name, purpose)| format!("to {purpose}, use '{path} {name}'").into());
+        .map(|(name, purpose)| format!("to {purpose}, use '{parent_name} {name}'").into());
     error.remove(ContextKind::SuggestedSubcommand);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.collect()));
 }

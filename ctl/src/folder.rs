@@ -59,7 +59,8 @@ pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>,
     Ok(values)
 }
 
-/// Returns the names and sizes of the regular files, sorted by name.
+/// Returns the names and sizes of the regular files, sorted by name. Fails if there are none, or
+/// more than [`BATCH_MAX`].
 fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, DirError> {
     let dir_error =
         |error: io::Error| DirError::Folder { dir: dir.to_owned(), reason: os_error(&error) };
@@ -67,6 +68,7 @@ fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, DirError> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).map_err(dir_error)? {
         let entry = entry.map_err(dir_error)?;
+        // This does not follow symlinks, so they are skipped too.
         let metadata = entry.metadata().map_err(dir_error)?;
         if !metadata.is_file() {
             continue;

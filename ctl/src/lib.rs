@@ -41,18 +41,18 @@ use crate::exit::Failure;
 
 /// Runs the command in this process's arguments.
 pub fn main() -> ExitCode {
-    let words: Vec<_> = std::env::args_os().collect();
+    let arguments: Vec<_> = std::env::args_os().collect();
 
     // When Docker runs us as its container runtime, the arguments are runc's and bypass clap.
     #[cfg(target_os = "linux")]
-    if let [_, command, runtime_args @ ..] = words.as_slice()
+    if let [_, command, runtime_args @ ..] = arguments.as_slice()
         && command == commands::volume::setup::RUNTIME_COMMAND
     {
         out::error_line(coffer_oci_runtime::exec(runtime_args));
         return ExitCode::FAILURE;
     }
 
-    let (command, selection) = match args::parse(words) {
+    let (command, selection) = match args::parse(arguments) {
         Ok(parsed) => parsed,
         Err(error) => return exit::handle_clap_error(error),
     };
@@ -62,7 +62,7 @@ pub fn main() -> ExitCode {
     };
 
     let result = runtime.block_on(commands::run(command, &selection));
-    // A thread may still be blocked on a standard stream.
+    // Dropping the runtime would wait for any thread that is still blocked on a standard stream.
     runtime.shutdown_background();
     exit::report(result)
 }

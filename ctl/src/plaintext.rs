@@ -48,7 +48,7 @@ pub(crate) enum ReadError {
 
 impl Plaintext {
     /// Reads a value from a file, or from standard input for `-`. Without a file, prompts for a
-    /// secret on the terminal.
+    /// secret on the terminal, and fails for a config or if there is no terminal.
     pub(crate) fn read_or_prompt(
         class: Class,
         name: &str,
@@ -64,20 +64,21 @@ impl Plaintext {
         };
 
         let file_name = path.display().to_string();
-        let value = if path == Path::new("-") {
+        let result = if path == Path::new("-") {
             Self::read(class, "STDIN", stdin)
         } else {
             Self::read(class, &file_name, || File::open(path))
         };
 
-        // Unlike the secrets that Docker knows, one whose name is a path may be empty.
-        if matches!(value, Err(ReadError::Empty(_))) && class.is_secret() && name.contains('/') {
+        // Docker rejects empty secrets. A name that is a path is our extension, and allows them.
+        let may_be_empty = class.is_secret() && name.contains('/');
+        if may_be_empty && matches!(result, Err(ReadError::Empty(_))) {
             out::error_line(format_args!("warning: the value of {name} is empty"));
             return Ok(Self::none());
         }
 
         // Docker words these errors differently for secrets and for configs.
-        value.map_err(|error| match (class, &error) {
+        result.map_err(|error| match (class, &error) {
             (Class::Secret, ReadError::Open { .. }) if !path.exists() => {
                 ReadError::NoSuchFile(Box::new(error))
             }

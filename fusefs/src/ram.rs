@@ -216,15 +216,16 @@ impl RamFiles {
     /// Writes the directory of revision `number`. A file that is unchanged since `previous` becomes
     /// a hard link, or a new copy if linking fails.
     fn write(&self, number: u64, files: &[File], previous: &[File]) -> io::Result<()> {
-        let name = revision_directory(number);
-        rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
-        let directory = open_directory(self.root.as_fd(), &name)?;
+        let directory_name = revision_directory(number);
+        rustix::fs::mkdirat(&self.root, &directory_name, Mode::RWXU)?;
+        let directory = open_directory(self.root.as_fd(), &directory_name)?;
+
         // Sorted, so that parents are created before their children.
         let subdirs: BTreeSet<&str> =
             files.iter().flat_map(|file| file.name.directories()).collect();
-        for name in subdirs {
-            rustix::fs::mkdirat(&directory, name, Mode::RWXU)?;
-            rustix::fs::chmodat(&directory, name, DIRECTORY_MODE, AtFlags::empty())?;
+        for subdir in subdirs {
+            rustix::fs::mkdirat(&directory, subdir, Mode::RWXU)?;
+            rustix::fs::chmodat(&directory, subdir, DIRECTORY_MODE, AtFlags::empty())?;
         }
 
         let previous: BTreeMap<_, _> = previous.iter().map(|file| (&file.name, file)).collect();

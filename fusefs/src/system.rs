@@ -155,11 +155,11 @@ impl FileSystem {
 
         // The kernel sends `FUSE_INIT` only once per connection, but `fuser` requires a handshake,
         // so perform it on a fake device.
-        let (fake_device, kernel) =
+        let (fake_device, fake_kernel) =
             mount::fake_device(saved.capabilities).map_err(StartError::Device)?;
         let session = perform_handshake(parts.server(), fake_device, options.threads)?;
 
-        let switched = if can_resend(saved.capabilities) {
+        let switch_result = if can_resend(saved.capabilities) {
             // Switch to the real device and ask the kernel to resend pending requests. This must
             // happen before serving starts, or a request could be answered twice.
             replace_file(session.as_fd(), saved.device.as_fd())
@@ -167,10 +167,11 @@ impl FileSystem {
         } else {
             serve_on_clone(&session, &saved.device)
         };
-        switched.map_err(StartError::Device)?;
-        drop(kernel);
+        switch_result.map_err(StartError::Device)?;
+        drop(fake_kernel);
 
         let resumed = Self::serve(session, parts, saved.device, saved.root, saved.namespace)?;
+
         // Wake all waiters, since they may have missed a change.
         saved.waiters.into_iter().for_each(|waiter| resumed.kernel.wake(waiter));
         Ok(resumed)
@@ -185,17 +186,20 @@ impl FileSystem {
         namespace: Option<OwnedFd>,
     ) -> Result<Self, StartError> {
         let ServerParts { gate, invalidations, handshake, watches, single_subtree } = parts;
-        let kernel = Arc::new(
-            KernelNotifier::new(session.notifier(), device_copy).map_err(StartError::Thread)?,
-        );
-        // The attempt shows whether this kernel can invalidate all cached names at once.
-        handshake.forgets_names.store(kernel.invalidate_names().is_ok(), Ordering::Relaxed);
+        let kernel = KernelNotifier::new(session.notifier(), device_copy)
+            .map(Arc::new)
+            .map_err(StartError::Thread)?;
+
+        // Find out whether this kernel can invalidate all cached names at once, by trying it.
+        let can_forget_names = kernel.invalidate_names().is_ok();
+        handshake.forgets_names.store(can_forget_names, Ordering::Relaxed);
 
         let session = session.spawn().map_err(StartError::Thread)?;
         let abort_handle = Arc::new(AbortHandle::open(&root));
         start_notifier(Arc::clone(&kernel), Arc::clone(&invalidations), Arc::clone(&abort_handle))
             .map_err(StartError::Thread)?;
 
+        // Only a file system that holds several subtrees needs to mount them separately.
         let shared = match single_subtree {
             Some(_) => None,
             None => Some(prepare_shared_root(&root, namespace)?),

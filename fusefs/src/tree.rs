@@ -413,7 +413,7 @@ impl Tree {
         Ok(LookupResult { attributes: self.attributes(set.directory)?, cacheable: false })
     }
 
-    /// Returns a node's attributes for `stat`.
+    /// Returns a node's attributes for `stat`, or `Stale` if the node was revoked or is unknown.
     pub(crate) fn attributes(&self, ino: Ino) -> Result<Attributes, FsError> {
         let empty_directory = Attributes {
             ino,
@@ -441,6 +441,8 @@ impl Tree {
             return leaf.attributes(ino).ok_or(FsError::Stale);
         }
 
+        // The kernel may ask about a version that was replaced in the middle of an open. Keep
+        // answering while its subtree is published, or the open would use up its only retry.
         match self.superseded.attributes.get(&ino) {
             Some((id, attributes)) if self.has(*id) => Ok(*attributes),
             Some(_) | None => Err(FsError::Stale),

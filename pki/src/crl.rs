@@ -64,9 +64,9 @@ pub fn issue_crl(
     }
 
     let expiry_secs = plan.now_secs.saturating_add(CRL_LIFETIME_SECS).min(root.not_after_secs);
-    let revoked = plan.revoked.iter().map(|revoked| RevokedCertParams {
-        serial_number: SerialNumber::from_slice(revoked.serial),
-        revocation_time: to_datetime(revoked.at_secs),
+    let entries = plan.revoked.iter().map(|revocation| RevokedCertParams {
+        serial_number: SerialNumber::from_slice(revocation.serial),
+        revocation_time: to_datetime(revocation.at_secs),
         reason_code: Some(RevocationReason::CessationOfOperation),
         invalidity_date: None,
     });
@@ -75,7 +75,7 @@ pub fn issue_crl(
         next_update: to_datetime(expiry_secs),
         crl_number: SerialNumber::from(plan.number),
         issuing_distribution_point: None,
-        revoked_certs: revoked.collect(),
+        revoked_certs: entries.collect(),
         key_identifier_method: KeyIdMethod::PreSpecified(root.key.identifier()),
     };
 

@@ -70,7 +70,8 @@ pub enum CaResponseError {
     #[error("the returned certificate is missing a requested host name")]
     Names,
     #[error(
-        "the returned certificate expires in {left_secs} s: expected between {LEFT_MIN_SECS} s and {LEFT_MAX_SECS} s"
+        "the returned certificate expires in {left_secs} s: expected between {LEFT_MIN_SECS} s \
+         and {LEFT_MAX_SECS} s"
     )]
     Lifetime { left_secs: u64 },
     #[error("the returned certificate is backdated so far that it is already due for renewal")]
@@ -98,7 +99,8 @@ pub fn build_sign_request(requested: &RequestedIdentity<'_>, request: &[u8]) -> 
 }
 
 /// Builds a request for the CA to cross-sign another root. As in Swarm, it contains that root's CSR
-/// and a separate CA extension. Returns `None` if the protocol cannot express the subject.
+/// and a separate CA extension. Returns `None` if the root is invalid, the protocol cannot express
+/// its subject, or the CSR cannot be signed.
 pub fn build_cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
     let der = single_der(subject_pem).ok()?;
     let root = Certificate::read_authority(&der).ok()?;
@@ -115,17 +117,17 @@ pub fn build_cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>)
     }
     subject.insert("names".to_owned(), json!([names]));
 
-    // The request for a CA goes in the JSON, not in the CSR.
+    // The CA extension is sent in the JSON below, so the CSR asks for neither it nor key usages.
     let mut params = cross::params_from_root(&root)?;
     params.is_ca = IsCa::NoCa;
     params.key_usages.clear();
-    let request = params.serialize_request(subject_key).ok()?.pem().ok()?;
+    let csr_pem = params.serialize_request(subject_key).ok()?.pem().ok()?;
 
     // Basic constraints with CA:TRUE, as hex-encoded DER.
     let ca_extension = json!({ "id": "2.5.29.19", "critical": true, "value": "30030101ff" });
     let body = json!({
         "hosts": [],
-        "certificate_request": request,
+        "certificate_request": csr_pem,
         "subject": subject,
         "profile": "CA",
         "crl_override": "",
@@ -203,8 +205,11 @@ pub fn parse_response(
     if !(LEFT_MIN_SECS..=LEFT_MAX_SECS).contains(&left_secs) {
         return Err(CaResponseError::Lifetime { left_secs });
     }
-    // A draw of 0 gives the earliest time at which the node could renew.
-    if renewal::due_secs(&claim, 0, now_secs) <= now_secs {
+
+    // Reject a certificate that the node might renew at once. The renewal time depends on a random
+    // number, and 0 gives the earliest one.
+    let earliest_renewal_secs = renewal::due_secs(&claim, 0, now_secs);
+    if earliest_renewal_secs <= now_secs {
         return Err(CaResponseError::Due);
     }
 

@@ -166,8 +166,8 @@ pub fn verify_chain_denying(
         return Err(IdentityError::RootCount { count: bundle.len() });
     }
 
-    // The path builder's errors are discarded. If it fails, the root that the leaf names as its
-    // issuer gives a more useful reason.
+    // Collect the roots that are trusted now. Also choose the error to report if no path is found:
+    // the state of the root that the leaf names as its issuer says more than `verify_path` does.
     let mut path_error = IdentityError::UnknownIssuer;
     let mut roots = Vec::new();
     for der in &bundle {
@@ -192,8 +192,8 @@ pub fn verify_chain_denying(
     // Verify the path at a time when the leaf was valid, so that it is reported as expired only if
     // it is otherwise trusted.
     let intermediates = usable_intermediates(others, denied, now_secs);
-    let valid_secs = now_secs.clamp(leaf.not_before_secs, leaf.not_after_secs);
-    verify_path(&leaf_der.into(), &intermediates, &roots, valid_secs).map_err(|_| path_error)?;
+    let at_secs = now_secs.clamp(leaf.not_before_secs, leaf.not_after_secs);
+    verify_path(&leaf_der.into(), &intermediates, &roots, at_secs).map_err(|_| path_error)?;
 
     match leaf.check_validity(now_secs) {
         Ok(()) => Ok(claim),

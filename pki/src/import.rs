@@ -107,7 +107,8 @@ pub struct ImportRequest<'a> {
     pub now_secs: u64,
 }
 
-/// Validates a root certificate, and returns its parsed key if one was supplied.
+/// Checks that a root certificate can replace the current one. Returns its parsed key, or `None` if
+/// the request has no key.
 pub fn import(
     request: &ImportRequest<'_>,
     random: &dyn SecureRandom,
@@ -141,7 +142,7 @@ pub fn import(
     if root.key == current.key {
         return Err(ImportError::SameKey);
     }
-    // The root is self-signed, so this compares the two subjects.
+    // The new root is self-signed, so its issuer name is also its subject.
     if root.names_issuer(&current) {
         return Err(ImportError::NameInUse);
     }

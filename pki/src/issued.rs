@@ -170,7 +170,8 @@ impl Record {
         bytes
     }
 
-    /// Decodes a record, rejecting trailing data. Use `verify` to check its digest.
+    /// Decodes a record. Returns `None` if it is malformed, has another version, or is followed by
+    /// more data. Use `verify` to check its digest.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
         if take(rest)? != [VERSION] {
@@ -189,6 +190,7 @@ impl Record {
         };
         let chain = Digest(take(rest)?);
 
+        // Serial numbers are stored without leading zeros.
         let is_valid_serial =
             summary.serial.len() <= SERIAL_BYTES && !summary.serial.starts_with(&[0]);
         if !is_valid_serial || !rest.is_empty() {
@@ -219,9 +221,10 @@ pub fn verify<'a>(
     count: u64,
     head: Digest,
 ) -> Result<Option<u64>, ChainError> {
+    // `first` and `last` are record numbers.
     let mut first = None;
     let mut last = 0_u64;
-    let mut chain = CHAIN_START;
+    let mut last_digest = CHAIN_START;
 
     for record in records {
         let number = record.number;
@@ -231,20 +234,20 @@ pub fn verify<'a>(
             if number != expected {
                 return Err(ChainError::Missing { number: expected });
             }
-            if record.chain != record.chain_digest(chain) {
+            if record.chain != record.chain_digest(last_digest) {
                 return Err(ChainError::Changed { number });
             }
         }
 
         first.get_or_insert(number);
         last = number;
-        chain = record.chain;
+        last_digest = record.chain;
     }
 
     if last < count {
         return Err(ChainError::Missing { number: last.saturating_add(1) });
     }
-    if last == count && chain == head { Ok(first) } else { Err(ChainError::Head) }
+    if last == count && last_digest == head { Ok(first) } else { Err(ChainError::Head) }
 }
 
 #[cfg(test)]

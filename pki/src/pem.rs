@@ -43,6 +43,7 @@ pub(crate) fn decode_blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemEr
     // The base64 digits so far, while between a BEGIN and an END line.
     let mut current_block = None::<String>;
     for (line, text) in (1..).zip(pem.lines()) {
+        // Only blank lines are allowed between blocks.
         current_block = match current_block {
             None if text.is_empty() => None,
             None if text == begin => Some(String::new()),

@@ -250,13 +250,14 @@ impl Rotation {
         Ok(Self { phase, since_secs: now_secs.max(self.since_secs), ..*self })
     }
 
-    /// Aborts the rotation, and returns the rollback under a new ID. Returns `None` if there is
-    /// nothing to undo.
+    /// Aborts the rotation, which must have the ID `id`, and returns its rollback under `new_id`.
+    /// Returns `None` if the rotation was only prepared, so that there is nothing to undo.
     pub fn abort(&self, id: u64, new_id: u64, now_secs: u64) -> Result<Option<Self>, AbortError> {
         if id != self.id {
             return Err(AbortError::Other);
         }
 
+        // The rollback must not begin before the current phase, even if the clock was set back.
         let since_secs = now_secs.max(self.since_secs);
         match (self.mode, self.phase) {
             (RotationMode::Reversed, _) | (_, Phase::Withdrawing) => {
@@ -264,6 +265,7 @@ impl Rotation {
             }
             (_, Phase::Prepared) => Ok(None),
             (RotationMode::Compromised, _) => Err(AbortError::Compromised),
+            // The new root has signed nothing yet, so nodes only need to stop trusting it.
             (RotationMode::Careful, Phase::Trusting) => {
                 Ok(Some(Self { id: new_id, phase: Phase::Withdrawing, since_secs, ..*self }))
             }

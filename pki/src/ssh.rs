@@ -70,16 +70,19 @@ fn verify_blob(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerpr
     let parts = [namespace.as_bytes(), reserved, hash, hashed.as_ref()];
     let signed: Vec<u8> =
         MAGIC.iter().copied().chain(parts.into_iter().flat_map(encode_string)).collect();
-    let is_valid = signed_namespace == namespace.as_bytes() && is_valid(key, signature, &signed)?;
+    let is_valid =
+        signed_namespace == namespace.as_bytes() && verify_signature(key, signature, &signed)?;
     digest(&SHA256, key).as_ref().try_into().ok().filter(|_| is_valid).map(Fingerprint)
 }
 
-/// Checks a signature. The algorithm named in the signature must match the key's type. For RSA
-/// keys, it also selects the hash function. Returns `None` if either is malformed or unsupported.
-fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
-    let ([kind], key) = parse_fields(key)?;
+/// Returns whether a signature over `signed` was made by the key. Returns `None` if the key or the
+/// signature is malformed or unsupported, or if a hardware key was not touched.
+fn verify_signature(key_blob: &[u8], signature_blob: &[u8], signed: &[u8]) -> Option<bool> {
+    let ([kind], key) = parse_fields(key_blob)?;
     // Only a hardware key's signature is followed by more bytes: its flags and counter.
-    let ([algorithm, signature], token) = parse_fields(signature)?;
+    let ([algorithm, signature], token) = parse_fields(signature_blob)?;
+
+    // The signature must name the key's type, except with RSA, where it names the hash function.
     if kind != b"ssh-rsa" && algorithm != kind {
         return None;
     }
@@ -108,8 +111,8 @@ fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
                 b"rsa-sha2-512" => &RSA_PKCS1_2048_8192_SHA512,
                 _ => return None,
             };
-            let key = RsaPublicKeyComponents { n: strip_sign_byte(n), e: strip_sign_byte(e) };
-            Some(key.verify(hash, signed, signature).is_ok())
+            let rsa = RsaPublicKeyComponents { n: strip_sign_byte(n), e: strip_sign_byte(e) };
+            Some(rsa.verify(hash, signed, signature).is_ok())
         }
         _ => None,
     }

@@ -41,6 +41,7 @@ impl HttpsUrl {
             return Err(UrlError::TooLong { bytes: text.len() });
         }
         let rest = text.strip_prefix(SCHEME).ok_or(UrlError::Scheme)?;
+        // A fragment is never sent to the server, so `#` is not allowed.
         if !rest.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#') {
             return Err(UrlError::Character);
         }

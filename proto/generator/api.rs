@@ -13,7 +13,8 @@ fn is_for_users(service: &Service) -> bool {
     service.package == "coffer.v1" && !NODE_SERVICES.contains(&service.name.as_str())
 }
 
-/// Generates the module `coffer_proto::api`.
+/// Generates the module `coffer_proto::api`: the paths of all calls, and for the users' services, a
+/// router and a module of `Method` constants each.
 pub(crate) fn generate_api(services: &[Service]) -> String {
     let mut paths = Vec::new();
     for service in services {
@@ -26,15 +27,15 @@ pub(crate) fn generate_api(services: &[Service]) -> String {
     let mut modules = String::new();
     for service in services.iter().filter(|service| is_for_users(service)) {
         let name = full_name(service);
-        let server = format!("v1::{}_server::{}", snake_case(&service.name), service.name);
-        routes.push(format!("{name:?} => {server}Routes::route(handler, call),"));
-        traits.push(server);
+        let trait_path = format!("v1::{}_server::{}", snake_case(&service.name), service.name);
+        routes.push(format!("{name:?} => {trait_path}Routes::route(handler, call),"));
+        traits.push(trait_path);
         names.push(name);
         modules.push_str(&generate_methods(service));
     }
 
-    let traits = traits.join("\n        + ");
-    let routes = routes.join("\n        ");
+    let trait_bounds = traits.join("\n        + ");
+    let match_arms = routes.join("\n        ");
     format!(
         "/// The path of every call of every service, including those of the node port.
 pub const CALL_PATHS: &[&str] = &{paths:#?};
@@ -46,10 +47,10 @@ pub const USER_SERVICES: &[&str] = &{names:#?};
 /// service.
 pub fn route<T>(handler: Arc<T>, call: Call) -> Option<ResponseFuture>
 where
-    T: {traits},
+    T: {trait_bounds},
 {{
     Some(match call.path().split('/').nth(1)? {{
-        {routes}
+        {match_arms}
         _ => return None,
     }})
 }}
@@ -103,12 +104,12 @@ fn generate_fake(service: &Service) -> String {
     }
 
     let name = &service.name;
+    let real_trait = format!("coffer_proto::v1::{}_server::{name}", snake_case(name));
+    let defaults = defaults.concat();
+    let forwards = forwards.concat();
     format!(
-        "pub(crate) trait {name}: Send + Sync + 'static {{\n{}}}\n\
-         impl<T: {name}> coffer_proto::v1::{}_server::{name} for WithDefaults<T> {{\n{}}}\n",
-        defaults.concat(),
-        snake_case(name),
-        forwards.concat(),
+        "pub(crate) trait {name}: Send + Sync + 'static {{\n{defaults}}}\n\
+         impl<T: {name}> {real_trait} for WithDefaults<T> {{\n{forwards}}}\n"
     )
 }
 

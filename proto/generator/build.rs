@@ -112,22 +112,25 @@ fn generate_shapes(set: &FileDescriptorSet) -> String {
     let mut code = String::new();
     for file in &set.file {
         let is_for_peers = file.name().ends_with("/peers.proto");
-        let limit_prefix = if is_for_peers { "STORED" } else { "MESSAGE" };
+        let limit =
+            if is_for_peers { "STORED_MEMORY_BYTES_MAX" } else { "MESSAGE_MEMORY_BYTES_MAX" };
+
         for message in &file.message_type {
             let name = format!(".{}.{}", file.package(), message.name());
             let path = rust_path(&name);
 
             // Protobuf describes the entries of each map as a nested message.
-            let maps = message.nested_type.iter().map(|entry| {
-                let fields: Vec<Field> = fields!(entry).collect();
-                (format!("{name}.{}", entry.name()), generate_map_shape(&fields))
-            });
-            let maps: BTreeMap<String, String> = maps.collect();
+            let mut maps = BTreeMap::new();
+            for entry in &message.nested_type {
+                let entry_fields: Vec<Field> = fields!(entry).collect();
+                maps.insert(format!("{name}.{}", entry.name()), generate_map_shape(&entry_fields));
+            }
+
             let fields: String =
                 fields!(message).filter_map(|field| generate_field_entry(&field, &maps)).collect();
             writeln!(
                 code,
-                "impl Bounded for {path} {{ const MEMORY_BYTES_MAX: usize = {limit_prefix}_MEMORY_BYTES_MAX; \
+                "impl Bounded for {path} {{ const MEMORY_BYTES_MAX: usize = {limit}; \
                  const SHAPE: &'static Shape = \
                  &Shape {{ bytes: size_of::<{path}>(), fields: &[{fields}] }}; }}"
             )

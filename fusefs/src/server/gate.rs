@@ -59,8 +59,8 @@ impl Gate {
         self.tree.write()
     }
 
-    /// Looks up a name. If the thread is retrying after `ESTALE`, the result is pinned until it
-    /// opens the file.
+    /// Looks up a name. If the thread is retrying an open after `ESTALE`, the file is pinned: it
+    /// counts as open already, so that a replacement cannot make the retry fail too.
     pub(crate) fn lookup(
         &self,
         caller: Caller,
@@ -85,7 +85,8 @@ impl Gate {
             result
         };
 
-        // A thread holds at most one pin, which a failed lookup also ends.
+        // A thread holds at most one pin, so a new file or a failed lookup releases the previous
+        // one. A directory is only a step on the way to the file, and changes nothing.
         let previous_pin = match result {
             Ok(entry) if entry.attributes.is_directory => None,
             Ok(entry) => self.retries.lock().set_pinned_node(caller.tid, entry.attributes.ino, now),
@@ -100,7 +101,7 @@ impl Gate {
     pub(crate) fn open(&self, caller: Caller, ino: Ino) -> Result<(), FsError> {
         let retry = self.retries.lock().forget(caller.tid);
         let is_pinned = pinned_node(retry) == Some(ino);
-        let result = self.open_pinned(caller, ino, is_pinned);
+        let result = self.check_and_record(caller, ino, is_pinned);
         if result.is_err() || !is_pinned {
             self.release_all(pinned_node(retry));
         }
@@ -120,9 +121,11 @@ impl Gate {
         result
     }
 
-    /// Authorizes and records an open. `is_pinned` says that a retry's lookup has already counted
-    /// it, in which case the caller releases the node on failure.
-    fn open_pinned(&self, caller: Caller, ino: Ino, is_pinned: bool) -> Result<(), FsError> {
+    /// Checks the caller's access, increments the node's open count, and writes the audit record.
+    ///
+    /// If `is_pinned`, the lookup of a retry has already incremented the count. It is then left
+    /// unchanged here, and [`Self::open`] decrements it on failure.
+    fn check_and_record(&self, caller: Caller, ino: Ino, is_pinned: bool) -> Result<(), FsError> {
         let target = self.tree().open_target(ino, is_pinned)?;
         let outcome = outcome(target.scope.as_ref(), caller);
         if outcome != OpenOutcome::Admitted {
@@ -138,6 +141,7 @@ impl Gate {
 
         match audit::notify(self.observer.as_ref(), open_record(target, caller, outcome)) {
             RecordStatus::Kept => Ok(()),
+            // An open that cannot be audited is denied.
             RecordStatus::Lost => {
                 if !is_pinned {
                     self.release(ino);

@@ -42,20 +42,22 @@ impl Tree {
         }
         let files = index_by_name(files)?;
 
-        // Insert each node before claiming the next ID, so that the IDs cannot collide.
+        // Insert each node before claiming the next ID, so that the IDs cannot collide. The top
+        // directory outlives every revision, so it has no digest.
         let top = self.claim_directory(Domain::TopDirectory, id, 0);
         let empty = Directory { subtree: id, listing: Arc::default(), modified_ns: 0 };
         self.directories.insert(top, empty);
 
+        // The `..events` file is new, so no existing node counts as the same one.
         let events = self.claim(Domain::Events, &[&id.number().to_le_bytes()], |_| false);
         self.events.insert(events, id);
 
-        let set = self.find_or_create_revision(id, &files);
+        let revision = self.find_or_create_revision(id, &files);
         let subtree = Subtree {
             top,
             events,
             changes: 0,
-            set,
+            set: revision,
             previous: None,
             older: Vec::new(),
             scope: None,
@@ -109,17 +111,18 @@ impl Tree {
         Ok(())
     }
 
-    /// Revokes one version, including for open descriptors.
+    /// Revokes one version of the secret `object`, including for open descriptors.
     pub(crate) fn revoke(&mut self, id: SubtreeId, object: &str, version: u64) -> Change {
         let mut change = Change::default();
         let Some(subtree) = self.subtrees.get_mut(&id) else { return change };
         subtree.changes = subtree.changes.saturating_add(1);
+        // The cached summary is now out of date.
         subtree.summary.take();
 
         let mut revoked = subtree.leaves.clone();
         revoked.retain(|ino| {
-            let identity = self.leaves.get(ino).map(|leaf| &leaf.identity);
-            identity.is_some_and(|leaf| leaf.object == object && leaf.version == version)
+            let Some(leaf) = self.leaves.get(ino) else { return false };
+            leaf.identity.object == object && leaf.identity.version == version
         });
 
         // Open directories share their listings, so replace each one instead of changing it.
@@ -208,7 +211,7 @@ impl Tree {
 
     /// Fills a directory with files, given by relative path. An existing subdirectory keeps its
     /// node as long as it contains any file, because a process may have it open or use it as its
-    /// working directory.
+    /// working directory. Adds the nodes whose cached attributes may be stale to `changed`.
     fn fill(
         &mut self,
         directory: Ino,
@@ -228,8 +231,9 @@ impl Tree {
 
         let mut entries = Vec::new();
         for (name, contents) in group_by_first_component(files) {
-            let (ino, is_directory) = match contents {
-                EntryContents::File(file) => (self.insert_leaf(id, location, file, changed), false),
+            let is_directory = matches!(contents, EntryContents::Directory(_));
+            let ino = match contents {
+                EntryContents::File(file) => self.insert_leaf(id, location, file, changed),
                 EntryContents::Directory(files) => {
                     let existing = old_listing.get(name).filter(|entry| entry.is_directory);
                     let parts = [&directory.0.to_le_bytes(), name.as_bytes()];
@@ -238,7 +242,7 @@ impl Tree {
                         None => self.claim(Domain::Subdirectory, &parts, |_| false),
                     };
                     self.fill(ino, id, location, files, changed);
-                    (ino, true)
+                    ino
                 }
             };
             entries.push(Entry { name: name.into(), ino, is_directory });
@@ -311,17 +315,17 @@ impl Tree {
         ino
     }
 
-    /// Handles the files that are no longer in any of the subtree's directories. If the subtree
-    /// still has a file's secret, the file stays readable through open descriptors. Otherwise it is
-    /// revoked.
-    fn retire(&mut self, id: SubtreeId, objects: &BTreeSet<&str>, change: &mut Change) {
+    /// Supersedes, removes or revokes the files that are in neither the current nor the previous
+    /// revision. `granted` holds the secrets that the subtree still has. Their files stay readable
+    /// through open descriptors, and all other files are revoked.
+    fn retire(&mut self, id: SubtreeId, granted: &BTreeSet<&str>, change: &mut Change) {
         let Some(subtree) = self.subtrees.get(&id) else { return };
-        let is_granted = |leaf: &Leaf| objects.contains(leaf.identity.object.as_str());
+        let is_granted = |leaf: &Leaf| granted.contains(leaf.identity.object.as_str());
 
         // Old revisions stop listing the secrets that the subtree has lost.
-        let older = subtree.older.iter().map(|revision| revision.directory);
-        let previous = subtree.previous.map(|revision| revision.directory);
-        for ino in self.directories_below(older.clone().chain(previous)) {
+        let older_dirs = subtree.older.iter().map(|revision| revision.directory);
+        let previous_dir = subtree.previous.map(|revision| revision.directory);
+        for ino in self.directories_below(older_dirs.clone().chain(previous_dir)) {
             let Some(directory) = self.directories.get_mut(&ino) else { continue };
             let leaves = &self.leaves;
             let remaining =
@@ -329,14 +333,14 @@ impl Tree {
             directory.listing = Arc::new(remaining);
         }
 
-        // A file that only an older revision lists is unlisted, but can still be opened there.
-        let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
-        let listed: BTreeSet<Ino> = self.files_below(sets.chain([subtree.top])).collect();
-        let unlisted: Vec<Ino> = subtree.leaves.difference(&listed).copied().collect();
-        let reachable: BTreeSet<Ino> = self.files_below(older).collect();
+        let live_dirs = previous_dir.into_iter().chain([subtree.set.directory, subtree.top]);
+        let live: BTreeSet<Ino> = self.files_below(live_dirs).collect();
+        let retired: Vec<Ino> = subtree.leaves.difference(&live).copied().collect();
+        // A process that holds an older revision's directory open can still open the files in it.
+        let reachable: BTreeSet<Ino> = self.files_below(older_dirs).collect();
         let changes = subtree.changes;
 
-        for ino in unlisted {
+        for ino in retired {
             match self.leaves.get_mut(&ino) {
                 Some(leaf) if is_granted(leaf) && (leaf.opens > 0 || reachable.contains(&ino)) => {
                     leaf.supersede(changes);
@@ -442,6 +446,7 @@ impl Tree {
         })
     }
 
+    /// Returns a free ID for a revision's directory, or for the top directory, whose `digest` is 0.
     fn claim_directory(&self, domain: Domain, id: SubtreeId, digest: u64) -> Ino {
         self.claim(domain, &[&id.number().to_le_bytes(), &digest.to_le_bytes()], |_| false)
     }
@@ -493,8 +498,8 @@ fn index_by_name(files: Vec<File>) -> Result<Files, PublishError> {
     }
 }
 
-/// Groups files by their first path component. [`index_by_name`] has already checked that no name is both
-/// a file and a directory.
+/// Groups files by their first path component. [`index_by_name`] has already checked that no name
+/// is both a file and a directory.
 fn group_by_first_component<'a>(
     files: Vec<(&'a str, &'a File)>,
 ) -> BTreeMap<&'a str, EntryContents<'a>> {

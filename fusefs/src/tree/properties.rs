@@ -12,7 +12,7 @@ enum TreeOperation {
     Revoke { subtree: u8, object: u8, version: u8 },
     Withdraw { subtree: u8 },
     Open { subtree: u8, name: u8, through_set: bool },
-    Release { which: usize },
+    Release { index: usize },
     OpenRevision { subtree: u8 },
     ReleaseRevision,
 }
@@ -32,7 +32,7 @@ fn operation() -> impl Strategy<Value = TreeOperation> {
         (0..2_u8, 0..5_u8, any::<bool>()).prop_map(|(subtree, name, through_set)| {
             TreeOperation::Open { subtree, name, through_set }
         }),
-        (0..8_usize).prop_map(|index| TreeOperation::Release { which: index }),
+        (0..8_usize).prop_map(|index| TreeOperation::Release { index }),
         (0..2_u8).prop_map(|subtree| TreeOperation::OpenRevision { subtree }),
         Just(TreeOperation::ReleaseRevision),
     ]
@@ -80,6 +80,8 @@ struct World {
 }
 
 impl World {
+    /// Applies an operation, and tracks what it opens or releases. Random operations are often
+    /// invalid, such as publishing twice, so errors from changes are ignored.
     fn apply(&mut self, tree: &mut Tree, operation: TreeOperation) {
         match operation {
             TreeOperation::Publish { subtree, files } => {
@@ -95,13 +97,15 @@ impl World {
             TreeOperation::Open { subtree, name, through_set } => {
                 self.descriptors.extend(open(tree, id(subtree), name, through_set));
             }
-            TreeOperation::Release { which: index } if index < self.descriptors.len() => {
+            TreeOperation::Release { index } if index < self.descriptors.len() => {
                 tree.release(self.descriptors.swap_remove(index).ino);
             }
             TreeOperation::Release { .. } => {}
             TreeOperation::OpenRevision { subtree } => {
-                let ino = tree.subtrees.get(&id(subtree)).map(|subtree| subtree.set.directory);
-                self.revisions.extend(ino.inspect(|ino| tree.open_directory(*ino).unwrap()));
+                let Some(subtree) = tree.subtrees.get(&id(subtree)) else { return };
+                let ino = subtree.set.directory;
+                tree.open_directory(ino).unwrap();
+                self.revisions.push(ino);
             }
             TreeOperation::ReleaseRevision => {
                 tree.release_directory(self.revisions.pop().unwrap_or(ROOT));

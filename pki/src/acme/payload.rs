@@ -95,8 +95,9 @@ impl<'a> Operation<'a> {
         let body = Object(&body);
         let deactivates = body.member("status", Value::as_str)? == Some("deactivated");
 
-        let path: Vec<_> = path(url).unwrap_or_default().splitn(4, '/').collect();
-        Ok(match path[..] {
+        // No route has more than three segments, so any remainder can stay in a fourth.
+        let segments: Vec<_> = path(url).unwrap_or_default().splitn(4, '/').collect();
+        Ok(match segments[..] {
             ["new-account"] => parse_new_account(body)?,
             ["account", id] => Self::Account { id, contacts: parse_contacts(body)?, deactivates },
             ["key-change"] => parse_key_change(url, payload)?,

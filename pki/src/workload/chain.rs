@@ -185,14 +185,15 @@ impl Ca {
         // This fails if an extension is repeated.
         parsed.extensions_map().map_err(|_| CaError::Malformed)?;
 
-        let constraints = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
-        let constraints = constraints.ok_or(CaError::NotCa)?.value;
-        constraints.ca.ok_or(CaError::NotCa)?;
+        let extension = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
+        let basic_constraints = extension.ok_or(CaError::NotCa)?.value;
+        basic_constraints.ca.ok_or(CaError::NotCa)?;
 
         // Without the extension, the key may be used for anything.
         let key_usage = parsed.key_usage().map_err(|_| CaError::Malformed)?;
         let signs_certificates = key_usage.as_ref().is_none_or(|usage| usage.value.key_cert_sign());
-        if !signs_certificates || parsed.subject().iter().next().is_none() {
+        let has_subject = parsed.subject().iter().next().is_some();
+        if !signs_certificates || !has_subject {
             return Err(CaError::NotCa);
         }
 
@@ -202,13 +203,14 @@ impl Ca {
         })
         .map_err(|_| CaError::Malformed)?;
 
+        // Start with no limits on names or usage, and let the extensions narrow them.
         let mut ca = Self {
             der: der.to_vec(),
             subject: parsed.subject().as_raw().to_vec(),
             key: SubjectKey { der: parsed.public_key().raw.to_vec(), id: subject_key_id(&parsed) },
             verifier: AuthorityKey::from_spki(parsed.public_key()).map_err(|_| CaError::Key)?,
             validity: Validity::of(&parsed),
-            path_length: constraints.path_len_constraint,
+            path_length: basic_constraints.path_len_constraint,
             signs_crls: key_usage.is_none_or(|usage| usage.value.crl_sign()),
             constraints: Constraints::default(),
             restrictions: Vec::new(),

@@ -38,9 +38,8 @@ impl Constraints {
             return Err(CaError::Constraint);
         }
         let parse = |list: &Option<Vec<GeneralSubtree<'_>>>| {
-            let subtrees =
-                list.iter().flatten().filter_map(|subtree| Subtree::parse(&subtree.base));
-            subtrees.collect::<Result<_, _>>()
+            let subtrees = list.iter().flatten().map(|subtree| Subtree::parse(&subtree.base));
+            subtrees.filter_map(Result::transpose).collect::<Result<_, _>>()
         };
         Ok(Self {
             permitted: parse(&extension.permitted_subtrees)?,
@@ -73,18 +72,18 @@ impl Constraints {
 impl Subtree {
     /// Parses the base of a name constraint. Returns `None` for a type of name that Coffer never
     /// issues.
-    fn parse(base: &GeneralName<'_>) -> Option<Result<Self, CaError>> {
-        Some(match base {
+    fn parse(base: &GeneralName<'_>) -> Result<Option<Self>, CaError> {
+        match base {
             GeneralName::DNSName(domain) if is_domain_constraint(domain) => {
-                Ok(Self::Dns(domain.to_ascii_lowercase()))
+                Ok(Some(Self::Dns(domain.to_ascii_lowercase())))
             }
             // The bytes are an address, followed by a mask of the same length.
             GeneralName::IPAddress(bytes) if bytes.len().is_multiple_of(2) => {
                 let (network, mask) = bytes.split_at(bytes.len() / 2);
-                let network = parse_address(network).ok_or(CaError::Constraint);
-                network.map(|network| Self::Ip { network, mask: mask.to_vec() })
+                let network = parse_address(network).ok_or(CaError::Constraint)?;
+                Ok(Some(Self::Ip { network, mask: mask.to_vec() }))
             }
-            GeneralName::URI(_) => Ok(Self::Uri),
+            GeneralName::URI(_) => Ok(Some(Self::Uri)),
             GeneralName::DirectoryName(_) => Err(CaError::DirectoryConstraint),
             GeneralName::DNSName(_) | GeneralName::IPAddress(_) | GeneralName::Invalid(..) => {
                 Err(CaError::Constraint)
@@ -93,8 +92,8 @@ impl Subtree {
             | GeneralName::RFC822Name(_)
             | GeneralName::X400Address(_)
             | GeneralName::EDIPartyName(_)
-            | GeneralName::RegisteredID(_) => return None,
-        })
+            | GeneralName::RegisteredID(_) => Ok(None),
+        }
     }
 
     /// Returns whether everything that `name` covers is in this subtree, or `None` if the subtree

@@ -48,6 +48,8 @@ pub fn import(
     random: &dyn SecureRandom,
 ) -> Result<ImportedChain, ImportError> {
     let chain = Chain::parse(chain_pem)?;
+
+    // The chain runs from the signing CA to the root, so each CA's issuers come after it.
     chain.require(|index, ca| {
         let (_, issuers) = chain.cas().split_at(index.saturating_add(1));
         verify_link(ca, issuers)
@@ -56,9 +58,11 @@ pub fn import(
         return Err(ImportError::OnlyRoot);
     };
 
-    // The signing CA issues only leaves, so it needs no room for further CAs.
+    // The signing CA issues only leaves, so the chain need not allow any CA below it.
     chain.require_path_length(0)?;
     let not_after_secs = chain.validity_at(now_secs)?.not_after_secs;
+
+    // The signing CA, which is first in the chain, also signs the revocation lists.
     if !chain.first().signs_crls {
         return Err(ChainError::Certificate { position: 1, defect: CaError::NoCrlSigning }.into());
     }

@@ -124,6 +124,7 @@ impl Csr {
             (content.version == X509Version::V1 && is_canonical).ok_or(CsrError::Malformed)
         };
 
+        // `AuthorityKey` does not support Ed25519, so those keys are verified separately.
         let key = if let Some(point) = content.subject_pki.raw.strip_prefix(ED25519_PUBLIC) {
             require_canonical(ED25519)?;
             ed25519::is_signed(point, content.raw, signature).ok_or(CsrError::Signature)?;

@@ -243,6 +243,7 @@ impl<'r> Signer<'r> {
     /// Returns the reason that the chain does not allow this certificate, if there is one.
     pub fn refusal(&self, plan: &LeafPlan<'_>, key: &SubjectKey) -> Option<SignError> {
         if !self.chain.allows(plan.usage) {
+            // `import` rejects a chain that allows neither usage.
             let allowed =
                 if self.chain.allows(Usage::Server) { Usage::Server } else { Usage::Client };
             return Some(SignError::Usage { allowed });
@@ -250,7 +251,7 @@ impl<'r> Signer<'r> {
 
         // Verifiers treat the common name as a host name if there is no other DNS name.
         let has_dns = plan.names.iter().any(|name| matches!(name, Name::Dns(_)));
-        let host = match plan.common_name {
+        let implied_host = match plan.common_name {
             Some(common_name) if !has_dns => Name::parse(common_name).ok(),
             _ => None,
         };
@@ -262,8 +263,10 @@ impl<'r> Signer<'r> {
             if plan.uri.is_some() && ca.constraints.restricts_uris() {
                 return Some(SignError::UriConstraint);
             }
-            let mut names = plan.names.iter().chain(&host);
-            let violation = names.find_map(|name| Some((name, ca.constraints.violation(name)?)));
+
+            let mut names = plan.names.iter().chain(&implied_host);
+            let violation =
+                names.find_map(|name| ca.constraints.violation(name).map(|rule| (name, rule)));
             if let Some((name, rule)) = violation {
                 return Some(SignError::Constraint { name: name.clone(), rule });
             }
