@@ -49,6 +49,7 @@ pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Com
     let mut position = 0;
     let mut words = before.iter();
     while let Some(word) = words.next() {
+        // The words after `--` are not parsed as options or subcommands, so offer nothing.
         if word == "--" {
             return Completion::Other;
         }

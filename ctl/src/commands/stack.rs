@@ -68,6 +68,7 @@ pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failur
         }
         StackCommand::Services { list, filter, stack } => {
             let services = stack_services(&Client::connect(host).await?, &stack).await?;
+            // As in Docker, an empty stack is an error for `ps` but not for `services`.
             if services.is_empty() {
                 out::error_line(format_args!("Nothing found in stack: {stack}"));
                 return Ok(());
@@ -148,8 +149,11 @@ fn read_files(args: &ComposeArgs) -> Result<Vec<File>, StackError> {
     args.compose_files.iter().map(read).collect()
 }
 
-/// Removes each stack's objects, reporting any errors at the end. As in Docker, the services go
-/// first, because a secret or config cannot be removed while a service uses it.
+/// Removes each stack's objects. As in Docker, the services go first, because a secret or config
+/// cannot be removed while a service uses it.
+///
+/// A failed removal does not stop the others, and is reported at the end. A failure to list a
+/// stack's objects ends the command at once.
 async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut errors = Vec::new();
@@ -162,10 +166,10 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
         }
 
         for class in [Class::Secret, Class::Config] {
-            for value in client.list_secrets(class, stack_filter(stack)).await? {
-                out::progress(format_args!("Removing {class} {}", value.spec().name))?;
+            for object in client.list_secrets(class, stack_filter(stack)).await? {
+                out::progress(format_args!("Removing {class} {}", object.spec().name))?;
                 is_empty = false;
-                errors.extend(client.remove_secret(class, &value.id).await.err());
+                errors.extend(client.remove_secret(class, &object.id).await.err());
             }
         }
 

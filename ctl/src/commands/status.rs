@@ -146,7 +146,8 @@ fn controller_to_json(controller: &ControllerState) -> Value {
     })
 }
 
-/// Shows the warnings first, then the summary, and then the managers.
+/// Adds the warnings and notes to `page`, then the summary, and then the table of managers.
+/// `is_verbose` adds details of the Raft log to the last two.
 fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bool) -> Page {
     let warnings = all_warnings(status);
     if warnings.is_empty() {
@@ -218,15 +219,15 @@ fn manager_summary(
         0 => "not known yet: this manager is still catching up".to_owned(),
         _ => contents(status),
     };
-    let [used, budget, free] =
-        [status.memory_used, status.memory_budget, status.disk_free].map(|bytes| bytes / MIB);
+    let memory = format!("{} of {} MiB", status.memory_used / MIB, status.memory_budget / MIB);
+    let free_mib = status.disk_free / MIB;
     let certificate = expiry("node certificate", status.certificate_expiry, now);
 
     let mut lines = vec![
         ("Cluster", format!("{cluster_id}, feature level {level}")),
         ("Contents", contents),
         ("Backups", backups_text(&status.backups.clone().unwrap_or_default(), now)),
-        ("Storage", format!("{used} of {budget} MiB of memory used, {free} MiB free on disk")),
+        ("Storage", format!("{memory} of memory used, {free_mib} MiB free on disk")),
         ("TLS", format!("{certificate}, {}", expiry("root CA", status.root_expiry, now))),
     ];
     if is_verbose {
@@ -256,7 +257,7 @@ fn settings_text(settings: &ClusterSettings) -> String {
     format!("certificate expiry {expiry}, task history limit {history}, keep deleted {retention}")
 }
 
-/// Lists the controllers, each with its last error.
+/// Adds a table of the controllers to `page`, each with its last error. `now` is in Unix seconds.
 fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -> Page {
     if controllers.is_empty() {
         let text = "This node has no controllers; they run on managers, and only while unlocked.";

@@ -57,17 +57,18 @@ pub(crate) async fn list(
     args: &TaskListArgs,
     scope: TaskScope<'_>,
 ) -> Result<(), Failure> {
-    let TaskListArgs { list, filter, no_trunc } = args;
-    let format = Format::parse(list.format.as_deref(), list.quiet)?;
-    // Report an unknown filter before connecting.
-    parse_filters(&filter.filters, FILTERS)?;
+    let format = Format::parse(args.list.format.as_deref(), args.list.quiet)?;
+    // Report an unknown filter before connecting. The filters are parsed again below, once the
+    // daemon has resolved the nodes in them.
+    parse_filters(&args.filter.filters, FILTERS)?;
 
     let client = Client::connect(host).await?;
-    let filters = parse_filters(&resolve_nodes(&client, &filter.filters).await?, FILTERS)?;
+    let resolved_filters = resolve_nodes(&client, &args.filter.filters).await?;
+    let filters = parse_filters(&resolved_filters, FILTERS)?;
 
     // Indent replaced tasks only in the default table. Other formats get the plain task name.
     let indent = matches!(format, Format::Table);
-    let style = RowStyle { now: clock::now_ns(), no_trunc: *no_trunc, indent };
+    let style = RowStyle { now: clock::now_ns(), no_trunc: args.no_trunc, indent };
 
     let mut rows = Vec::new();
     let mut errors = Vec::new();
@@ -121,8 +122,7 @@ async fn tasks_with_placeholders(client: &Client, reference: &str) -> Result<Vec
     if !service.spec.task.certificates.is_empty() {
         add_certificate_errors(client, reference, &mut tasks).await?;
     }
-    let waiting = placeholder_tasks(&service, &tasks);
-    tasks.extend(waiting);
+    tasks.extend(placeholder_tasks(&service, &tasks));
     Ok(tasks)
 }
 
@@ -130,15 +130,18 @@ async fn tasks_with_placeholders(client: &Client, reference: &str) -> Result<Vec
 /// as Docker does. `tasks` must list each slot's newest task first.
 fn placeholder_tasks(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let spec = &service.spec;
+    // Without a blocker, no slot is waiting for a node. A global service has no slots.
     if service.blocker.is_empty() || spec.is_global() {
         return Vec::new();
     }
 
     // A slot needs no new task if it has one that should be running, or one that is done for good.
-    let mut seen = BTreeSet::new();
+    // A task is done if it has the current spec, and either it is meant to run to completion or it
+    // is the slot's newest and has ended in a state that the restart policy does not restart.
+    let mut seen_slots = BTreeSet::new();
     let mut occupied = BTreeSet::new();
     for task in tasks {
-        let is_newest = seen.insert(task.slot);
+        let is_newest = seen_slots.insert(task.slot);
         let is_final = is_newest && spec.restart.condition.is_final_state(task.current());
         let is_done = !task.is_outdated && (is_final || task.desired() == TaskState::Complete);
         if is_done || !task.desired().has_ended() {
@@ -219,9 +222,10 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
     };
 
     let container = task.container.clone().and_then(|container| decode_container(container).ok());
-    let ports = container.iter().flat_map(|container| &container.ports);
-    let ports =
-        ports.map(|port| format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
+    let mut ports = Vec::new();
+    for port in container.iter().flat_map(|container| &container.ports) {
+        ports.push(format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
+    }
 
     let cells = vec![
         if style.no_trunc { task.id.clone() } else { short_id(&task.id) },
@@ -231,7 +235,7 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
         task.desired().display_name().to_owned(),
         state_and_age,
         error_cell(task, style),
-        ports.collect::<Vec<_>>().join(","),
+        ports.join(","),
         container.map_or_default(|container| container.id),
     ];
     Row { cells, labels: Labels::new(), mark: "" }

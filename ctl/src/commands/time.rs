@@ -26,9 +26,11 @@ enum SetBackError {
     Canceled,
 }
 
-/// Shows the cluster's time, unless a flag asks to change it.
+/// Shows the cluster's time, or sets it back with `--set-back`. `--end-hold` ends the hold, during
+/// which nothing that has expired is deleted.
 pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
+    // A request without a change only reads the time.
     let time = client.call(api::cluster::TIME, TimeRequest { change: None }).await?;
 
     if args.set_back {

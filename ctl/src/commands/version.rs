@@ -33,6 +33,7 @@ pub(crate) async fn show(
     let client = Component { version: env!("CARGO_PKG_VERSION").to_owned() };
     let response = timeout(TIMEOUT, Box::pin(server_version(selection))).await;
     let server = response.unwrap_or_else(|_| Err("cofferd did not respond".to_owned()));
+
     if check && let Err(error) = server {
         return Err(Failure::new(error));
     }
@@ -47,6 +48,7 @@ pub(crate) async fn show(
     match server {
         Ok(server) => Ok(out::line(format_args!(" Version:  {}", server.version))?),
         Err(error) => {
+            // A page wraps a long error under its label.
             let mut page = Page::for_stdout();
             page.entry(Tone::Warning, " Error:    ", &error);
             Ok(page.print()?)

@@ -76,9 +76,12 @@ pub(super) fn placement(
 /// Creates a volume, and waits until its nodes have the files.
 async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let CreateVolumeArgs { name, secrets, configs, certificates, ca, wait, .. } = args;
+
+    // Check what needs no daemon first. Volume names follow the rules for service names.
     ServiceName::parse(&name)?;
     service::refuse_duplicates(&secrets, &configs)?;
     // In a volume, secrets and configs share one directory, so their file names must not collide.
+    // Check both lists together, as if they were all of one class.
     grant::refuse_duplicates(Class::Config, &[secrets.as_slice(), configs.as_slice()].concat())?;
 
     let client = Client::connect(host).await?;
@@ -102,7 +105,8 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Compares `spec` with the existing volume of that name, if there is one.
+/// Compares `spec` with the existing volume of that name, for `--if-missing`. Returns `None` if
+/// there is no such volume.
 async fn compare(client: &Client, spec: &VolumeSpec) -> Result<Option<Existing<()>>, Failure> {
     // A name can also be the start of another volume's ID.
     let volume = found(client.inspect_volume(&spec.name).await)?;
@@ -112,8 +116,9 @@ async fn compare(client: &Client, spec: &VolumeSpec) -> Result<Option<Existing<(
 
     let stored = volume.spec.unwrap_or_default();
     let stored_ids = stored.placement.clone().unwrap_or_default().nodes;
-    let mut settings =
-        compare_specs(&decode_volume(stored)?.into(), &decode_volume(spec.clone())?.into());
+    let existing = ServiceSpec::from(decode_volume(stored)?);
+    let requested = ServiceSpec::from(decode_volume(spec.clone())?);
+    let mut settings = compare_specs(&existing, &requested);
 
     // Without a placement, a volume goes to the cluster's only node.
     let only_self = vec!["self".to_owned()];
@@ -141,10 +146,12 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let name = stored.name.clone();
     if volume.is_hidden {
         return Err(Failure::new(format_args!(
-            "you may not read or change volume {name}: ask for the role deployer on that name and on its secrets and configs"
+            "you may not read or change volume {name}: ask for the role deployer on that name and \
+             on its secrets and configs"
         )));
     }
 
+    // A new placement replaces the stored one. `--node-add` and `--node-rm` then edit its nodes.
     let mut placement = placement(args.placement).or_else(|| stored.placement.clone());
     if !args.node_add.is_empty() || !args.node_rm.is_empty() {
         let ids = &mut placement.get_or_insert_default().nodes;
@@ -164,6 +171,7 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     // `follow` depends on `has_variables`, so set that first.
     contents.environment.has_variables = args.env.unwrap_or(contents.environment.has_variables);
     following::follow(&client, &mut contents, &args.follow).await?;
+    // Turning variables off also applies to the grants that name a variable of their own.
     if args.env == Some(false) {
         contents.grants.iter_mut().for_each(|grant| grant.variable = None);
     }
@@ -230,22 +238,23 @@ async fn change_nodes(
     let name = show::name_of(volume);
     if ids.is_empty() {
         return Err(Failure::new(format_args!(
-            "volume {name} has no list of nodes: it is on all of them, or on all that match its constraints. To name its nodes instead, use --node"
+            "volume {name} has no list of nodes: it is on all of them, or on all that match its \
+             constraints. To name its nodes instead, use --node"
         )));
     }
 
     for typed in removed {
         // An ID takes precedence over a hostname, which counts only if exactly one node has it.
         let reference = client.resolve_self(typed).await?;
-        let by_name: Vec<_> =
-            volume.nodes.iter().filter(|node| node.hostname == reference).collect();
-        let id = match by_name[..] {
-            [node] if !ids.contains(&reference) => &node.id,
+        let mut by_hostname = volume.nodes.iter().filter(|node| node.hostname == reference);
+        let id = match (by_hostname.next(), by_hostname.next()) {
+            (Some(node), None) if !ids.contains(&reference) => &node.id,
             _ => &reference,
         };
         let Some(index) = ids.iter().position(|listed| listed == id) else {
             return Err(Failure::new(format_args!(
-                "volume {name} is not on {typed}, or on two nodes of that name: see 'coffer volume inspect {name}'"
+                "volume {name} is not on {typed}, or is on several nodes of that name: see \
+                 'coffer volume inspect {name}'"
             )));
         };
         ids.remove(index);
@@ -260,7 +269,9 @@ async fn change_nodes(
     Ok(())
 }
 
-/// Waits until every node that is up has the new files, and fails if one cannot build them.
+/// Waits until every node that is up has the new files, prints any warnings, and returns the
+/// volume. Fails if a node cannot build the files, or if the nodes make no progress for
+/// `STALL_TIMEOUT`. With `--detach`, it neither waits for the nodes nor fails because of them.
 pub(super) async fn wait_for_nodes(
     client: &Client,
     wait: VolumeWaitArgs,
@@ -283,7 +294,8 @@ pub(super) async fn wait_for_nodes(
         show::warn_about_nodes(&volume);
         if volume.state() == VolumeState::Failed || has_pending_node(&volume) {
             return Err(Failure::new(format_args!(
-                "the change was saved, and the nodes keep trying: see 'coffer volume inspect --pretty {name}'"
+                "the change was saved, and the nodes keep trying: see \
+                 'coffer volume inspect --pretty {name}'"
             )));
         }
     }
@@ -323,7 +335,8 @@ fn readiness(name: &str, volume: &Volume) -> String {
     format!("Volume {name} is ready on {} of {} nodes.", volume.ready_nodes, volume.total_nodes)
 }
 
-/// Waits until a volume's containers and units have its newest files and variables.
+/// Waits until a volume's containers and units have its newest files and variables, as far as
+/// `goal` requires. Fails at `deadline`, or as soon as the change is known to have failed.
 pub(super) async fn wait_for_holders(
     client: &Client,
     id: &str,
@@ -335,7 +348,7 @@ pub(super) async fn wait_for_holders(
         let awaited = match client.inspect_volume(id).await {
             Ok(volume) if let Some(awaited) = first_awaited(&volume, goal)? => awaited,
             Ok(volume) => {
-                // Erase the progress line first.
+                // Nothing is left to wait for. Dropping the progress line erases it.
                 drop(progress);
                 return show::print_outcome(&volume);
             }
@@ -351,7 +364,7 @@ pub(super) async fn wait_for_holders(
             return Err(Failure::new(format_args!("the change was saved, but is still {text}")));
         }
 
-        // Like any write to standard error, this must not end the wait if it fails.
+        // The progress line is only informational, so keep waiting if it cannot be written.
         progress.show(&text).ok();
         sleep(HOLDER_CHECK_INTERVAL).await;
     }

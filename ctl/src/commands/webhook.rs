@@ -16,6 +16,9 @@ use crate::host::Host;
 use crate::inspect::InspectFormat;
 use crate::{human, out, plaintext, prompt};
 
+const URL_FILE_REQUIRED: &str = "pass a file that contains the URL, or - for standard input. The \
+    URL itself is not accepted as an argument, because other users could see it";
+
 pub(super) async fn run(host: &Host, command: WebhookCommand) -> Result<(), Failure> {
     match command {
         WebhookCommand::Set(args) => set(host, args).await,
@@ -40,11 +43,7 @@ async fn set(host: &Host, args: SetWebhookArgs) -> Result<(), Failure> {
     let url = match args.url_file {
         Some(path) if !path.to_string_lossy().contains("://") => read(&path, "the URL's file")?,
         None if io::stdin().is_terminal() => trimmed(&prompt::ask_once("Webhook URL: ")?),
-        _ => {
-            return Err(Failure::new(
-                "pass a file that contains the URL, or - for standard input. The URL itself is not accepted as an argument, because other users could see it",
-            ));
-        }
+        _ => return Err(Failure::new(URL_FILE_REQUIRED)),
     };
 
     let client = Client::connect(host).await?;
@@ -52,10 +51,8 @@ async fn set(host: &Host, args: SetWebhookArgs) -> Result<(), Failure> {
     out::line("The webhook is set. To try it, run: coffer webhook test")?;
 
     if let Some(key) = response.generated_key.map(Zeroizing::new) {
-        out::line(format_args!(
-            "\nA receiver that verifies signatures needs this key. It is shown only once:\n\n    {}",
-            key.as_str()
-        ))?;
+        let heading = "A receiver that verifies signatures needs this key. It is shown only once:";
+        out::line(format_args!("\n{heading}\n\n    {}", key.as_str()))?;
     }
     Ok(())
 }

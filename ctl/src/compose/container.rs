@@ -229,28 +229,29 @@ fn find_volume(
 fn short_mount(node: &YamlNode<'_>, top_level: &TopLevel<'_>) -> Result<Mount, ComposeError> {
     let text = node.text()?;
     let parts: Vec<_> = text.split(':').collect();
-    let (source, target, mode) = match parts[..] {
+    let (source, target, options) = match parts[..] {
         [target] => ("", target, "rw"),
         [source, target] => (source, target, "rw"),
-        [source, target, mode] => (source, target, mode),
+        [source, target, options] => (source, target, options),
         _ => return Err(node.type_error("[SOURCE:]TARGET[:MODE]")),
     };
 
     let mut is_read_only = false;
     let mut skips_copy = false;
-    for word in mode.split(',') {
-        match word {
+    for option in options.split(',') {
+        match option {
             "ro" => is_read_only = true,
             "nocopy" => skips_copy = true,
-            // Ignore the SELinux and Docker Desktop options.
+            // `rw` is the default. The SELinux and Docker Desktop options are ignored.
             "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
             _ => return Err(node.type_error("[SOURCE:]TARGET[:ro]")),
         }
     }
 
     let source = match source {
-        // Without a source, the volume is anonymous. Relative paths have been resolved already.
+        // Without a source, the volume is anonymous.
         "" => Source::Volume(Volume { skips_copy, ..Volume::default() }),
+        // Relative paths have been made absolute already, so any other source is a volume's name.
         path if path.starts_with('/') => {
             Source::Bind { path: path.to_owned(), propagation: String::new() }
         }
@@ -273,7 +274,8 @@ fn read_mount(node: &YamlNode<'_>, top_level: &TopLevel<'_>) -> Result<Mount, Co
     Ok(Mount { target, is_read_only, source })
 }
 
-/// Parses what a mount in the long syntax attaches, with the options of its type.
+/// Parses the source of a mount in the long syntax: a host path, a volume or a tmpfs. Each type has
+/// its options under a key of the same name.
 fn read_source(node: &YamlNode<'_>, top_level: &TopLevel<'_>) -> Result<Source, ComposeError> {
     let source = node.optional("source", YamlNode::text)?;
     match node.optional("type", YamlNode::text)?.as_deref() {
@@ -290,6 +292,7 @@ fn read_source(node: &YamlNode<'_>, top_level: &TopLevel<'_>) -> Result<Source, 
                 volume.check_keys(&["nocopy"])?;
                 volume.or_default("nocopy", YamlNode::boolean)
             })?;
+            // Without a source, the volume is anonymous.
             let volume = source.map(|name| find_volume(&name, node, top_level)).transpose()?;
             Ok(Source::Volume(Volume { skips_copy, ..volume.unwrap_or_default() }))
         }

@@ -28,10 +28,11 @@ impl Networks {
         Ok(Self(names))
     }
 
-    /// Returns a service's network mode and attachments.
+    /// Returns a service's network mode and attachments. `network_mode` takes precedence over
+    /// `networks`.
     pub(super) fn read_service_networks(
         &self,
-        key: &str,
+        service_key: &str,
         service: &YamlNode<'_>,
         warnings: &mut Vec<String>,
     ) -> Result<(Network, Vec<Attachment>), ComposeError> {
@@ -56,13 +57,15 @@ impl Networks {
                 let reason = format!("network {network_key} is not defined in the file");
                 return Err(service.value_error(reason));
             };
+
+            // `host`, `none` and `bridge` select a network mode instead of adding an attachment.
             if let Some(predefined) = Network::predefined(name) {
                 network = predefined;
                 continue;
             }
 
             // Other services reach this one by its key in the file.
-            aliases.push(key.to_owned());
+            aliases.push(service_key.to_owned());
             let attachment = Attachment::parse(name.clone(), aliases);
             attachments.push(attachment.map_err(|error| service.value_error(error))?);
         }

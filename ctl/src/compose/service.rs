@@ -101,6 +101,7 @@ pub(super) fn read(
     }
     match node.member("deploy") {
         Some(deploy) => read_deploy(&deploy, stack, &mut spec)?,
+        // Even without labels of its own, the service needs the label that names its stack.
         None => spec.labels = checked_labels(None, stack)?,
     }
 
@@ -132,8 +133,7 @@ fn read_task(
     let mut launch = read_image_and_options(key, node, top_level, warnings)?;
     if launch.image.is_empty() {
         // Without an image, the entrypoint is just the start of the command.
-        let entrypoint = std::mem::take(&mut launch.entrypoint);
-        task.command.splice(..0, entrypoint);
+        task.command = [std::mem::take(&mut launch.entrypoint), task.command].concat();
         if task.command.is_empty() {
             return Err(node.type_error("a service with an image or a command"));
         }
@@ -178,6 +178,7 @@ fn read_image_and_options(
             top_level.networks.read_service_networks(key, node, warnings)?;
     }
 
+    // Any service may set the TTY, stdin and logging options, but only an image uses them.
     container::read_streams(node, options)?;
     if let Some(reason) = launch.drop_stream_options() {
         warnings.push(format!("{}: {reason}", node.path()));
@@ -302,6 +303,7 @@ fn read_deploy(
         "rollback_config",
         "restart_policy",
         "placement",
+        // This key is accepted, but has no effect.
         "endpoint_mode",
     ])?;
 
@@ -452,6 +454,7 @@ fn read_grant(
     node: &YamlNode<'_>,
     declared: &[StackValue],
 ) -> Result<GrantRequest, ComposeError> {
+    // The short syntax is just the key. The long syntax has it as `source`.
     let key = if node.is_text() {
         node.text()?
     } else {
@@ -464,6 +467,7 @@ fn read_grant(
     };
 
     let field = node.optional("field", |field| field.parse_with(FieldName::parse))?;
+    // By default, the file is named after the field, or else after the key's last segment.
     let target = match (node.optional("target", YamlNode::text)?, &field) {
         (Some(target), _) => target,
         (None, Some(field)) => {

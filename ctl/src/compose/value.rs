@@ -53,6 +53,7 @@ fn read(
     node.check_keys(KEYS)?;
 
     let name = node.optional("name", YamlNode::text)?;
+    // If the object is external, this is its name in the cluster.
     let external = external_name(key, node, name.as_deref())?;
 
     // The value must have exactly one source.
@@ -68,11 +69,10 @@ fn read(
     };
 
     // The stack does not create an external object, so it cannot choose its settings.
-    let setting = ["labels", "template_driver"].into_iter().find(|key| node.member(key).is_some());
-    if external.is_some()
-        && let Some(key) = setting
-    {
-        return Err(ComposeError::External { path: node.path().to_owned(), key });
+    for setting in ["labels", "template_driver"] {
+        if external.is_some() && node.member(setting).is_some() {
+            return Err(ComposeError::External { path: node.path().to_owned(), key: setting });
+        }
     }
 
     Ok(StackValue {

@@ -16,6 +16,7 @@ const PARTS: &[&str] = &["services", "secrets", "configs", "networks", "volumes"
 /// Expands variables from the user's environment, and records any that were referenced but not set.
 pub(super) struct Variables<'a> {
     lookup: &'a dyn Fn(&str) -> Option<String>,
+    /// Whether the expanded document will be printed rather than deployed.
     is_shown: bool,
     missing: BTreeSet<String>,
 }
@@ -45,14 +46,14 @@ impl<'a> Variables<'a> {
     fn expand_value(&mut self, path: &str, value: &mut Value) -> Result<(), ComposeError> {
         match value {
             Value::String(text) => {
-                let filled = self.expand_text(text, 0).map_err(|error| match error {
+                let expanded = self.expand_text(text, 0).map_err(|error| match error {
                     ExpandError::Syntax => ComposeError::Variable { path: path.to_owned() },
                     ExpandError::Missing { name, reason } => {
                         ComposeError::VariableMissing { name, reason }
                     }
                 })?;
                 // Escape `$` so that the printed document can be parsed again.
-                *text = if self.is_shown { filled.replace('$', "$$") } else { filled };
+                *text = if self.is_shown { expanded.replace('$', "$$") } else { expanded };
             }
             Value::Array(list) => {
                 for (index, value) in list.iter_mut().enumerate() {
@@ -60,12 +61,12 @@ impl<'a> Variables<'a> {
                 }
             }
             Value::Object(members) => {
-                // A document that is printed must not reveal the value of a secret.
+                // A printed document must not reveal a secret's value, so leave the variables in
+                // a secret's `content` unexpanded.
                 let hides_content = self.is_shown && path.starts_with("secrets.");
-                for (name, value) in members {
-                    if !(hides_content && name == "content") {
-                        self.expand_value(&format!("{path}.{name}"), value)?;
-                    }
+                let is_hidden = |name: &str| hides_content && name == "content";
+                for (name, value) in members.iter_mut().filter(|(name, _)| !is_hidden(name)) {
+                    self.expand_value(&format!("{path}.{name}"), value)?;
                 }
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -98,7 +99,8 @@ impl<'a> Variables<'a> {
         Ok(filled)
     }
 
-    /// Expands the contents of `${...}`, which are a name and an optional modifier.
+    /// Expands the contents of `${...}`, which are a name and an optional modifier. `depth` is
+    /// the number of enclosing references. Nesting beyond `DEPTH_MAX` counts as a syntax error.
     fn expand_reference(&mut self, body: &str, depth: usize) -> Result<String, ExpandError> {
         if depth == DEPTH_MAX {
             return Err(ExpandError::Syntax);

@@ -13,7 +13,7 @@ use coffer_proto::v1;
 use coffer_shared::variables::variable_name;
 
 use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
-use crate::client::{CallError, Client, RejectionKind};
+use crate::client::Client;
 use crate::commands::if_missing::{Existing, compare_specs, found};
 use crate::commands::service::error::ServiceError;
 use crate::commands::{converge, following};
@@ -43,7 +43,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
         placement: Placement::parse(&args.constraints, &args.preferences)?,
         ..ServiceSpec::of(name, task)
     };
-    let has_update_policy = args.settings.secret_update.is_some();
+    let has_secret_update = args.settings.secret_update.is_some();
     args.settings.apply(&mut spec)?;
 
     // Everything so far was checked without a daemon. The grants need it, to look up their IDs.
@@ -53,14 +53,17 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     grant_files(&client, task, [args.secrets, args.configs]).await?;
     following::follow(&client, task, &args.follow).await?;
     task.environment.has_variables = args.folder_env;
-    // A running program cannot get new environment variables, so by default it restarts for them.
-    if !has_update_policy {
+
+    // A running program cannot get new environment variables. Unless `--secret-update` was passed,
+    // a task that has secrets in its environment therefore restarts when they are rotated.
+    if !has_secret_update {
         task.set_default_follow(Follow::Restart);
     }
 
-    let what = format!("service {}", spec.name);
+    let find_existing = || compare(&client, &spec);
     let create = async || Ok(client.create_service(&spec).await?);
-    let id = args.if_missing.ensure(what, || compare(&client, &spec), create).await?;
+    let id =
+        args.if_missing.ensure(format!("service {}", spec.name), find_existing, create).await?;
 
     out::line(&id)?;
     warn_about_folders(&client, &spec).await?;
@@ -174,6 +177,7 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     // An explicit `--secret-update` is applied later and overrides this default.
     task.set_default_follow(Follow::Restart);
 
+    // `edit` consumes the arguments, and these two are needed after it.
     let wait_args = args.wait;
     let reference = args.reference.clone();
     edit(&mut spec, args)?;
@@ -209,14 +213,16 @@ pub(crate) async fn change_files(
             let is_removed = removals.iter().any(|removal| matches_removal(grant, removal));
             if is_removed && grant.is_followed() {
                 return Err(Failure::new(format_args!(
-                    "{} comes from a followed folder: move it out of that folder, or pass --folder-rm",
+                    "{} comes from a followed folder: move it out of that folder, or pass \
+                     --folder-rm",
                     grant.name
                 )));
             }
 
-            // The managers add the followed secrets again, unless a new grant overrides them.
-            let is_overridden = grant.is_followed() && has_additions;
-            if !is_removed && !is_overridden {
+            // An added grant may replace one from a followed folder. So if anything is added, leave
+            // all of those out: the managers add back the ones that were not replaced.
+            let may_be_replaced = grant.is_followed() && has_additions;
+            if !is_removed && !may_be_replaced {
                 remaining.push(grant.clone());
             }
         }
@@ -259,6 +265,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     args.container.apply(&mut launch.options)?;
     set_launch(task, launch)?;
 
+    // `--args` can be empty, which clears the command. An empty `command` means none was given.
     if let Some(Words(arguments)) = args.args {
         task.command = arguments;
     }
@@ -346,11 +353,7 @@ pub(crate) async fn grant_registry(
 /// Looks up a secret or config by its full name, ignoring case. The daemon also matches ID
 /// prefixes, but such a match is treated as not found.
 async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Secret, Failure> {
-    match client.inspect_secret(class, name).await {
-        Ok(secret) if secret.spec().name.eq_ignore_ascii_case(name) => Ok(secret),
-        Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {
-            Err(Failure::new(format_args!("{class} not found: {name}")))
-        }
-        Err(error) => Err(error.into()),
-    }
+    found(client.inspect_secret(class, name).await)?
+        .filter(|secret| secret.spec().name.eq_ignore_ascii_case(name))
+        .ok_or_else(|| Failure::new(format_args!("{class} not found: {name}")))
 }

@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 use super::undo::{self, AppliedChange, RotatedValue};
 use super::{StackError, base_dir, read_files, stack_filter, stack_services, variable};
 use crate::args::{DeployArgs, Prune, Registry};
-use crate::client::{CallError, Client, CreateOptions, MetadataChange, RejectionKind, Rotation};
+use crate::client::{Client, CreateOptions, MetadataChange, Rotation};
+use crate::commands::if_missing::found;
 use crate::commands::{converge, service};
 use crate::compose::{self, STACK_LABEL, Source, Stack, StackContext, StackService, StackValue};
 use crate::exit::Failure;
@@ -42,10 +43,13 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         service::refuse_duplicates(&service.secrets, &service.configs)?;
         validate_service(service)?;
     }
+
+    // Do not let an empty or wrong file remove the whole stack.
     if services.is_empty() && !args.prune.is_empty() {
         return Err(StackError::PruneAll(args.stack).into());
     }
 
+    // Note the names now, because the steps below consume the definitions.
     let defined = Defined {
         services: services.iter().map(|service| service.spec.name.to_string()).collect(),
         secrets: secrets.iter().map(|secret| secret.name.clone()).collect(),
@@ -215,11 +219,9 @@ async fn look_up(
 ) -> Result<Vec<PlannedValue>, Failure> {
     for planned in &mut values {
         let name = &planned.value.name;
-        planned.existing = match client.inspect_secret(class, name).await {
-            Ok(existing) if existing.spec().name.eq_ignore_ascii_case(name) => Some(existing),
-            Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => None,
-            Err(error) => return Err(error.into()),
-        };
+        // The name may also match the start of another object's ID.
+        let object = found(client.inspect_secret(class, name).await)?;
+        planned.existing = object.filter(|object| object.spec().name.eq_ignore_ascii_case(name));
 
         match (&planned.existing, &planned.value.source) {
             (None, Source::External) => {
@@ -258,7 +260,7 @@ async fn apply_values(
     applied: &mut Vec<AppliedChange>,
 ) -> Result<(), Failure> {
     let mut rotations = Vec::new();
-    let mut before = Vec::new();
+    let mut undo_records = Vec::new();
     for PlannedValue { value, plaintext, existing } in values {
         let StackValue { name, labels, template_driver, source, .. } = value;
         if matches!(source, Source::External) {
@@ -268,22 +270,25 @@ async fn apply_values(
         let Some(existing) = existing else {
             out::progress(format_args!("Creating {class} {name}"))?;
             let options = CreateOptions { labels, template_driver, ..CreateOptions::default() };
-            let value = plaintext.unwrap_or_else(Plaintext::none);
-            let ids = client.create_secrets(class, vec![(name.clone(), value)], &options).await?;
-            applied.push(AppliedChange::CreatedValue { class, name, id: ids.concat() });
+            let batch = vec![(name.clone(), plaintext.unwrap_or_else(Plaintext::none))];
+            // The batch has one object, so there is exactly one ID.
+            let id = client.create_secrets(class, batch, &options).await?.concat();
+            applied.push(AppliedChange::CreatedValue { class, name, id });
             continue;
         };
 
-        // The rotations are sent together below, and only then is `added` known.
+        // The rotations are sent together below. `added` is a placeholder until `rotate` learns
+        // the new version's number from the response.
         if let Some(plaintext) = plaintext {
             let name = existing.spec().name.clone();
             let id = existing.id.clone();
-            let current = undo::current_version(&existing).unwrap_or_default();
+            let before = undo::current_version(&existing).unwrap_or_default();
             rotations.push((name.clone(), plaintext));
-            before.push(RotatedValue { name, id, before: current, added: 0 });
+            undo_records.push(RotatedValue { name, id, before, added: 0 });
         }
 
         if existing.spec().labels != labels {
+            // The version index makes the update fail if the object has changed since the lookup.
             let versioned = Some((labels.clone(), existing.version_index));
             let change = MetadataChange { labels: versioned, version_limit: None, expiry: None };
             client.update_secret(class, &existing.id, change).await?;
@@ -291,7 +296,7 @@ async fn apply_values(
         }
     }
 
-    rotate(client, class, rotations, before, applied).await
+    rotate(client, class, rotations, undo_records, applied).await
 }
 
 /// Rotates the values that have changed. `before` holds their previous versions, in the same order.
@@ -348,13 +353,10 @@ async fn look_up_service(
     stack: &str,
     name: &str,
 ) -> Result<Option<Service>, Failure> {
-    let existing = match client.inspect_service(name).await {
-        Ok(existing) if existing.spec.name.as_str() == name => existing,
-        // The name may also have matched the start of another service's ID.
-        Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {
-            return Ok(None);
-        }
-        Err(error) => return Err(error.into()),
+    // The name may also match the start of another service's ID.
+    let service = found(client.inspect_service(name).await)?;
+    let Some(existing) = service.filter(|service| service.spec.name.as_str() == name) else {
+        return Ok(None);
     };
 
     if existing.spec.labels.as_map().get(STACK_LABEL).is_none_or(|owner| owner != stack) {
@@ -422,16 +424,10 @@ async fn prune_values(
             continue;
         }
 
-        let reader = services.iter().find(|service| {
-            // Include the previous spec, since the service may be rolled back.
-            let specs = std::iter::once(&service.spec).chain(service.previous.as_deref());
-            let mut grants = specs.flat_map(|spec| &spec.task.grants);
-            grants.any(|grant| grant.object.as_str() == value.id)
-        });
-        if let Some(reader) = reader {
+        if let Some(service) = services.iter().find(|service| may_use(service, &value.id)) {
             out::error_line(format_args!(
                 "keeping {class} {name}: service {} uses it, or would after a rollback",
-                reader.spec.name
+                service.spec.name
             ));
             continue;
         }
@@ -440,6 +436,12 @@ async fn prune_values(
         client.remove_secret(class, &value.id).await?;
     }
     Ok(())
+}
+
+/// Returns whether a service uses the secret or config with this ID, or would after a rollback.
+fn may_use(service: &Service, id: &str) -> bool {
+    let specs = std::iter::once(&service.spec).chain(service.previous.as_deref());
+    specs.flat_map(|spec| &spec.task.grants).any(|grant| grant.object.as_str() == id)
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ pub(super) async fn roll_back_all(
     mut failure: Failure,
 ) -> Failure {
     let mut is_responsive = true;
-    let mut is_complete = true;
+    let mut is_fully_undone = true;
 
     for change in applied.iter().rev() {
         let description = change.text();
@@ -76,7 +76,7 @@ pub(super) async fn roll_back_all(
         let note = match change.undo(client).await {
             Ok(()) => format!("Rolled back: {description}"),
             Err(error) => {
-                is_complete = false;
+                is_fully_undone = false;
                 is_responsive = !is_unresponsive(&error);
                 format!("Not rolled back: {description}: {error}")
             }
@@ -84,7 +84,7 @@ pub(super) async fn roll_back_all(
         failure = failure.with_note(note);
     }
 
-    if is_complete {
+    if is_fully_undone {
         return failure;
     }
     failure.with_note("The stack is partly deployed: fix the error and deploy again.")

@@ -19,6 +19,8 @@ use crate::out;
 
 const SETTINGS: &str = "/etc/containers/containers.conf.d/coffer.conf";
 const QUESTION: &str = "this changes Podman's settings";
+const RESTART_NOTE: &str = "after a reboot, Podman starts only the containers of units, such as \
+    Quadlet's. For those with --restart=always, run: systemctl enable podman-restart";
 
 pub(super) async fn run(host: &Host, args: &SetupArgs) -> Result<(), Failure> {
     if !rustix::process::geteuid().is_root() {
@@ -46,7 +48,8 @@ async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure
     let settings = settings(socket);
     if !is_set_up(&settings) {
         out::line(format_args!(
-            "This adds the volume driver {DRIVER} to Podman in {SETTINGS}, and enables\npodman.socket, through which Coffer finds and restarts its containers. No container restarts."
+            "This adds the volume driver {DRIVER} to Podman in {SETTINGS}, and enables
+podman.socket, through which Coffer finds and restarts its containers. No container restarts."
         ))?;
         if args.dry_run {
             return Ok(());
@@ -64,12 +67,13 @@ async fn add(host: &Host, args: &SetupArgs, socket: &Path) -> Result<(), Failure
         Failure::from(error).with_note("Podman's API does not answer: see 'journalctl -u podman'.")
     })?;
     out::line(format_args!(
-        "Podman has the volume driver {DRIVER}. To use a volume:\n  podman volume create --driver {DRIVER} NAME\n  podman run --volume NAME:/run/secrets IMAGE"
+        "Podman has the volume driver {DRIVER}. To use a volume:
+  podman volume create --driver {DRIVER} NAME
+  podman run --volume NAME:/run/secrets IMAGE"
     ))?;
 
     if execute("systemctl", &["is-enabled", "podman-restart.service"]).is_err() {
-        let text = "after a reboot, Podman starts only the containers of units, such as Quadlet's. For those with --restart=always, run: systemctl enable podman-restart";
-        out::notice("note: ", text);
+        out::notice("note: ", RESTART_NOTE);
     }
     Ok(())
 }
@@ -108,13 +112,15 @@ async fn remove(host: &Host, args: &SetupArgs, socket: PathBuf) -> Result<(), Fa
     let names: Vec<_> = volumes.filter_map(|volume| volume["Name"].as_str()).collect();
 
     if Path::new(SETTINGS).exists() || !names.is_empty() {
+        // Podman may have been uninstalled already, while the driver still lists its volumes.
         let is_installed = execute("podman", &["--version"]).is_ok();
         if is_installed {
             refuse_used(&names)?;
         }
 
         out::line(format_args!(
-            "This removes {SETTINGS}, and Coffer's volumes from Podman.\nThey stay in the cluster, and podman.socket stays enabled."
+            "This removes {SETTINGS}, and Coffer's volumes from Podman.\n\
+             They stay in the cluster, and podman.socket stays enabled."
         ))?;
         if args.dry_run {
             return Ok(());
@@ -131,6 +137,7 @@ async fn remove(host: &Host, args: &SetupArgs, socket: PathBuf) -> Result<(), Fa
             }
         }
 
+        // The file is already gone if only volumes were left to remove.
         if let Err(error) = fs::remove_file(SETTINGS)
             && error.kind() != io::ErrorKind::NotFound
         {

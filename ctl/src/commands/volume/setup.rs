@@ -28,6 +28,8 @@ use crate::out;
 /// The first argument with which `coffer` acts as the runtime.
 pub(crate) const RUNTIME_COMMAND: &str = "oci-runtime";
 pub(crate) const DRIVER_HINT: &str = "add COFFERD_VOLUMES=1 to /etc/default/coffer, and run 'systemctl restart coffer' (with autolock, a manager then needs its unlock key)";
+const EARLIER_ENTRY_WARNING: &str =
+    "stop the containers that use the earlier entry first, or Docker may lose track of them";
 const SCRIPT: &str = "coffer-runtime";
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -98,19 +100,22 @@ async fn add(host: &Host, args: &SetupDockerArgs, setup: Setup) -> Result<(), Fa
     warn_if_replaceable(&program, &script_path);
 
     let script = script(&program, run_dir);
-    let is_current = settings["runtimes"][RUNTIME] == json!({ "path": script_path })
+    let entry = json!({ "path": script_path });
+    let is_current = settings["runtimes"][RUNTIME] == entry
         && registered.as_ref() == Some(&script_path)
         && fs::read_to_string(&script_path).is_ok_and(|text| text == script);
     if !is_current {
         out::line(format_args!(
-            "This writes a short script that runs {}, and adds it to \"runtimes\" in {}:\n  \"{RUNTIME}\": {}\nThe engine then reloads its settings. Its default runtime stays, and no container restarts.",
+            "This writes a short script that runs {}, and adds it to \"runtimes\" in {}:
+  \"{RUNTIME}\": {entry}
+The engine then reloads its settings. Its default runtime stays, and no container restarts.",
             program.display(),
-            path.display(),
-            json!({ "path": script_path })
+            path.display()
         ))?;
+
+        // The new entry has no `runtimeArgs`, so it replaces one that ran a different command line.
         if !settings["runtimes"][RUNTIME]["runtimeArgs"].is_null() {
-            let text = "stop the containers that use the earlier entry first, or Docker may lose track of them";
-            out::notice("warning: ", text);
+            out::notice("warning: ", EARLIER_ENTRY_WARNING);
         }
         if args.setup.dry_run {
             return Ok(());

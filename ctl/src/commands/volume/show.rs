@@ -7,7 +7,8 @@ use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::words::truncated_list;
 use coffer_proto::spec::Environment;
 use coffer_proto::v1::{
-    HeldCertificates, HeldVersion, HolderState, Volume, VolumeHolder, VolumeNode, VolumeState,
+    HeldCertificates, HeldVersion, HolderState, Volume, VolumeHolder, VolumeNode, VolumePlacement,
+    VolumeState,
 };
 use serde_json::{Value, json};
 
@@ -45,7 +46,8 @@ const HOLDER_COLUMNS: &[Column] = &[
     hidden("Secrets", "SECRETS"),
 ];
 
-const REASONS_SHOWN: usize = 20;
+/// The maximum number of holders or files that a message lists.
+const ITEMS_SHOWN_MAX: usize = 20;
 /// The maximum number of nodes listed in a hint.
 const NODES_NAMED_MAX: usize = 5;
 /// The width beyond which a list in a table is replaced by a count.
@@ -59,33 +61,17 @@ pub(crate) fn environment(volume: &Volume) -> Environment {
     volume.spec.as_ref().and_then(|spec| spec.environment.clone()).unwrap_or_default()
 }
 
-/// Explains how a container gets a volume.
+/// Explains how a container gets a volume. For a volume with variables, it also lists the files
+/// that are not variables, and warns if others can add variables.
 pub(super) fn usage(volume: &Volume) -> String {
     let name = name_of(volume);
     let Environment { folders, has_variables, fixed_names, .. } = environment(volume);
     if !has_variables {
-        return format!(
-            "To use it:\n  docker run --mount volume-driver=coffer,src={name},dst=/run/secrets IMAGE"
-        );
+        let mount = format!("volume-driver=coffer,src={name},dst=/run/secrets");
+        return format!("To use it:\n  docker run --mount {mount} IMAGE");
     }
 
-    let mut paragraphs = vec![format!(
-        "Each of its hosts needs 'coffer volume setup-docker' once.
-If the folder is a Compose service's whole environment, replace its env_file: with:
-
-    runtime: coffer
-    volumes: [\"{name}:/run/secrets\"]
-    labels: [coffer.on-rotation=restart]
-
-Add this at the top level:
-
-volumes:
-  {name}: {{driver: coffer, name: {name}}}
-
-These variables override environment: and -e, and never reach ${{NAME}} in the Compose
-file. For such an app, use 'coffer import compose' instead. For Podman, Swarm and systemd,
-see 'coffer volume create --help'."
-    )];
+    let mut paragraphs = vec![compose_usage(name)];
 
     // The folders and objects whose writers choose the names of variables.
     let mut sources = folders;
@@ -99,16 +85,38 @@ see 'coffer volume create --help'."
     }
 
     if !only_files.is_empty() {
-        let list = truncated_list(&only_files, REASONS_SHOWN);
+        let list = truncated_list(&only_files, ITEMS_SHOWN_MAX);
         paragraphs.push(format!("These are only files, not variables: {list}"));
     }
     if !sources.is_empty() && fixed_names.is_empty() {
         paragraphs.push(format!(
-            "Anyone who can write to {} may be able to run code in the app.\nTo accept no new names: coffer volume update --fixed-names {name}",
+            "Anyone who can write to {} may be able to run code in the app.\n\
+             To ignore names that are added later, run: coffer volume update --fixed-names {name}",
             sources.join(" or ")
         ));
     }
     paragraphs.join("\n\n")
+}
+
+/// Explains how a Compose service gets the variables of the volume called `name`.
+fn compose_usage(name: &str) -> String {
+    format!(
+        "Each of its hosts needs 'coffer volume setup-docker' once.
+If the folder is a Compose service's whole environment, replace its env_file: with:
+
+    runtime: coffer
+    volumes: [\"{name}:/run/secrets\"]
+    labels: [coffer.on-rotation=restart]
+
+Add this at the top level:
+
+volumes:
+  {name}: {{driver: coffer, name: {name}}}
+
+These variables override environment: and -e, but Compose cannot use them for ${{NAME}} in
+its file. If the app needs that, use 'coffer import compose' instead. For Podman, Swarm and
+systemd, see 'coffer volume create --help'."
+    )
 }
 
 async fn sorted_volumes(client: &Client) -> Result<Vec<Volume>, CallError> {
@@ -163,10 +171,13 @@ fn list_or_count(items: &[String], noun: &str) -> String {
     }
 }
 
+fn stored_placement(volume: &Volume) -> VolumePlacement {
+    volume.spec.as_ref().and_then(|spec| spec.placement.clone()).unwrap_or_default()
+}
+
 /// Returns a volume's nodes or constraints, and the noun for one of them.
 fn placement(volume: &Volume) -> (Vec<String>, &'static str) {
-    let placement =
-        volume.spec.as_ref().and_then(|spec| spec.placement.clone()).unwrap_or_default();
+    let placement = stored_placement(volume);
     let hostname = |id: String| {
         volume.nodes.iter().find(|node| node.id == id).map_or(id, |node| node.hostname.clone())
     };
@@ -194,11 +205,12 @@ fn files(volume: &Volume) -> Vec<Entry> {
     let spec = volume.spec.clone().unwrap_or_default();
     let field_sources = environment(volume).field_sources;
     let grants = spec.grants.into_iter().map(|grant| Entry {
+        // Only a secret that is granted whole, and not as one variable, has its fields expanded.
         has_field_variables: grant.field.is_empty()
             && grant.variable.is_empty()
             && field_sources.iter().any(|source| source.secret == grant.secret),
         path: grant.target,
-        // In a spec, class 0 is a secret.
+        // The protocol encodes a secret's class as 0, and a config's as 1.
         kind: if grant.class == 0 { "secret" } else { "config" },
         source: if grant.field.is_empty() {
             grant.name
@@ -267,7 +279,7 @@ pub(super) fn describe_holder(
 pub(super) fn print_outcome(volume: &Volume) -> Result<(), Failure> {
     let (stale, current): (Vec<_>, Vec<_>) =
         volume.holders.iter().partition(|holder| holder.state() == HolderState::Stale);
-    for holder in stale.iter().take(REASONS_SHOWN) {
+    for holder in stale.iter().take(ITEMS_SHOWN_MAX) {
         out::notice("stale: ", &describe_holder(holder));
     }
     for warning in &volume.warnings {
@@ -297,7 +309,7 @@ pub(super) fn describe_node(node @ VolumeNode { hostname, error, .. }: &VolumeNo
 }
 
 /// Lists the containers and systemd units that use volumes, and warns if the list may be
-/// incomplete.
+/// incomplete. Without `references`, it covers every volume.
 pub(super) async fn list_holders(
     host: &Host,
     format: Option<&str>,
@@ -320,6 +332,7 @@ pub(super) async fn list_holders(
         holder_reasons(&volumes).print()?;
     }
 
+    // The set removes warnings that several volumes share.
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
         out::notice("warning: ", &text);
     }
@@ -344,7 +357,7 @@ fn holder_reasons(volumes: &[Volume]) -> Page {
     });
 
     let mut page = Page::for_stdout();
-    for holder in explained.iter().take(REASONS_SHOWN) {
+    for holder in explained.iter().take(ITEMS_SHOWN_MAX) {
         page.entry(Tone::Plain, "- ", &describe_holder(holder));
     }
     page
@@ -379,9 +392,11 @@ fn holder_rows(volume: &Volume) -> Vec<Row> {
     holders.iter().map(|holder| holder_row(volume, holder)).collect()
 }
 
-/// Builds a holder's row. Its versions are only counted if their list would be too wide.
+/// Builds a holder's row, with its cells in the order of `HOLDER_COLUMNS`. If the list of its
+/// versions is too wide, the `HOLDS` cell has a count instead. `SECRETS` always has the full list.
 fn holder_row(volume: &Volume, holder: &VolumeHolder) -> Row {
     let mut versions = version_names(&holder.held);
+    // The certificates count as one version, as they do in `holder.outdated`.
     if holder.certificates() != HeldCertificates::Unspecified {
         versions.push(format!("{} certificate", holder.certificates()));
     }
@@ -431,10 +446,11 @@ fn selector_name(entry: &Entry) -> &'static str {
 
 /// Converts a volume to the JSON that `inspect` prints. `Files` is null if the volume is hidden.
 fn to_json(volume: &Volume) -> Value {
-    let placement =
-        volume.spec.as_ref().and_then(|spec| spec.placement.clone()).unwrap_or_default();
+    let placement = stored_placement(volume);
     let Environment { folders, has_variables, allowed, fixed_names, placeholder_tag, .. } =
         environment(volume);
+    let entries: Value = files(volume).into_iter().map(file_json).collect();
+
     json!({
         "ID": volume.id,
         "Name": name_of(volume),
@@ -448,7 +464,7 @@ fn to_json(volume: &Volume) -> Value {
         "Placeholders": !placeholder_tag.is_empty(),
         "Allowed": allowed,
         "FixedNames": fixed_names,
-        "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file_json).collect::<Value>()),
+        "Files": (!volume.is_hidden).then_some(entries),
         "Nodes": volume.nodes.iter().map(node_json).collect::<Value>(),
         "Holders": volume.holders.iter().map(holder_json).collect::<Value>(),
         "Warnings": warnings(volume),
@@ -500,17 +516,20 @@ fn pretty(volume: &Volume) -> String {
         format!("Placement: {}", rules.join(", ")),
     ];
 
-    let fixed = if fixed_names.is_empty() { "" } else { ", with fixed names" };
+    let remark = if fixed_names.is_empty() { "" } else { ", with fixed names" };
+    let folders_title = format!("Folders{remark}:");
+    // A volume with a tag shows no files: its secrets only fill in a Compose app's placeholders.
     let files_title =
         if placeholder_tag.is_empty() { "Files:" } else { "Values for placeholders:" };
     let mut holders = Vec::new();
     for holder in &volume.holders {
         holders.push(format!("{} {} on {}", holder.kind(), holder.name, holder.node_hostname));
     }
+
     let sections = [
-        (&*format!("Folders{fixed}:"), folders),
+        (folders_title.as_str(), folders),
         ("Allowed:", allowed),
-        (files_title, files(volume).iter().map(|file| describe_file(file, fixed)).collect()),
+        (files_title, files(volume).iter().map(|file| describe_file(file, remark)).collect()),
         ("Nodes:", volume.nodes.iter().map(describe_node).collect()),
         ("Holders:", holders),
         ("Warnings:", warnings(volume)),
