@@ -73,6 +73,7 @@ impl Restarts {
         self.observe(now, survey);
         let dependencies = Dependencies::of(&self.holders);
 
+        // Owed starts and signals do not depend on the other holders.
         let mut actions = Vec::new();
         for holder in self.holders.values_mut() {
             if self.survey.answering.contains(&holder.seen.kind) {
@@ -87,6 +88,7 @@ impl Restarts {
             }
         }
 
+        // Every other restart needs a turn, which is checked against an up-to-date report.
         self.report = self.build_report(&dependencies);
         for key in self.take_turns() {
             // An earlier restart in this loop may have changed which holder is next.
@@ -165,6 +167,7 @@ impl Restarts {
     fn observe(&mut self, now: Duration, mut survey: Survey) {
         let mut observations: BTreeMap<_, _> =
             survey.holders.drain(..).map(|seen| (seen.key.clone(), seen)).collect();
+        // Count the minute boundaries that have passed, so that short steps still add up.
         let elapsed_minutes = (now.as_secs() / 60).saturating_sub(self.now.as_secs() / 60);
 
         // Start to track the holders that are new.
@@ -185,14 +188,17 @@ impl Restarts {
             if survey.answering.contains(&kind) {
                 // An engine that answers lists all its holders, so one that is missing is gone.
                 let seen = observations.remove(key).unwrap_or_else(|| holder.seen.gone(&survey));
-                holder.observe(seen, now, self.survey.answering.contains(&kind));
+                let is_continuous = self.survey.answering.contains(&kind);
+                holder.observe(seen, now, is_continuous);
             } else if !holder.is_active()
                 && let Some(seen) = observations.remove(key)
             {
+                // Without an answer from systemd, the survey only shows what a unit has loaded.
                 holder.seen.update_mounts(seen);
             }
         }
 
+        // Drop the holders that no longer matter, and the versions of volumes that none mounts.
         self.holders.retain(|_, holder| !holder.is_forgotten());
         let holders = &self.holders;
         self.proven

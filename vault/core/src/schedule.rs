@@ -34,6 +34,9 @@ use rejected::{RejectingNodes, RejectionStreak};
 use resources::Reservations;
 use rollout::{ReplacementReasons, Rollout};
 
+/// The number of every slot of a global service. Replicas are numbered from 1.
+const GLOBAL_SLOT: u64 = 0;
+
 /// The task changes to make now, and when to run the scheduler again if nothing else triggers it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
@@ -70,7 +73,7 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
         planner.schedule_wakeup(deadline);
     }
 
-    // `None` stands for all services that were removed.
+    // The tasks of removed services take their turn in the rotation too, as the `None` entry.
     let mut services: Vec<_> = state.services().iter().map(Some).chain([None]).collect();
     let first = pick_first_service(state, services.len());
     services.rotate_left(first);
@@ -177,6 +180,7 @@ impl<'a> Planner<'a> {
         let reasons = self.replacement_reasons(service, &slots);
         let mut rollout = Rollout::of(service, reasons, &slots, self.now);
         if let Some(transition) = rollout.transition {
+            // Identify the update by the log index at which it began, or by 0 if there is none.
             let since = service.update.as_ref().map_or(0, |update| update.since);
             self.push(TaskChange::UpdateTransition(service.id, since, transition));
         }
@@ -204,14 +208,15 @@ impl<'a> Planner<'a> {
             Follow::Pinned => false,
         };
         if replaces_for_values && !state.is_frozen(service.id) {
-            reasons.held =
-                Some((state.initial_versions(service), state.values_changed_at(&spec.task)));
+            let versions = state.initial_versions(service);
+            reasons.held = Some((versions, state.values_changed_at(&spec.task)));
             if matches!(spec.task.follow, Follow::Live(_)) {
                 let updated_in_place = tasks.clone().filter(|task| !state.is_on_engine(task));
                 reasons.live = updated_in_place.map(|task| task.id).collect();
             }
         }
 
+        // A node may have stopped meeting the placement rules since it got its task.
         if !spec.placement.constraints.is_empty() || !spec.placement.platforms.is_empty() {
             let misfits = tasks.filter(|task| {
                 self.eligibility_for(service, task.node) == NodeEligibility::Unsuitable
@@ -225,11 +230,11 @@ impl<'a> Planner<'a> {
     fn slots(&mut self, service: &Service) -> Vec<Slot<'a>> {
         let spec = &service.spec;
 
-        // The key is a slot's number and node. A global service's slots all have the number 0.
+        // The key is a slot's number and, for a global service, its node.
         let mut by_slot: BTreeMap<(u64, Option<NodeId>), Vec<&'a Arc<Task>>> = BTreeMap::new();
         if spec.is_global() {
             let suitable = self.nodes.iter().filter(|node| spec.admits(node));
-            by_slot.extend(suitable.map(|node| ((0, Some(node.id)), Vec::new())));
+            by_slot.extend(suitable.map(|node| ((GLOBAL_SLOT, Some(node.id)), Vec::new())));
         } else {
             by_slot.extend((1..=spec.replicas).map(|slot| ((slot, None), Vec::new())));
         }
@@ -237,10 +242,11 @@ impl<'a> Planner<'a> {
         let spare = self.surplus_task_to_keep(service);
         for task in self.state.tasks().of_service(service.id) {
             let node = spec.is_global().then_some(task.node);
+            let is_global_task = spec.is_global() && task.slot == GLOBAL_SLOT;
             if let Some(tasks) = by_slot.get_mut(&(task.slot, node)) {
                 tasks.push(task);
-            } else if spec.is_global() && task.slot == 0 && self.keeps_slot(service, task.node) {
-                by_slot.insert((0, node), vec![task]);
+            } else if is_global_task && self.keeps_slot(service, task.node) {
+                by_slot.insert((GLOBAL_SLOT, node), vec![task]);
             } else if spare != Some(task.id) {
                 self.discard(task);
             }
@@ -321,8 +327,8 @@ impl<'a> Planner<'a> {
             return;
         }
 
-        // If the newest task never started and an older one is still running, stop the newest
-        // without waiting.
+        // A start-first update adds the replacement beside the outdated task. But if that task has
+        // yet to start and an older one is still there, stop it instead of adding a third.
         let is_alone = is_running || older.is_empty();
         let has_begun = match rollout.rules.order {
             Order::StartFirst if is_alone => self.fill_slot(service, slot, service_load),
@@ -338,7 +344,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Stops or gives up the tasks whose nodes can no longer run them, and sorts out the rest.
+    /// Stops or orphans the tasks whose nodes can no longer run them. Returns the tasks that stay,
+    /// and whether the slot must wait for another one to stop.
     fn evict_tasks(&mut self, service: &Service, slot: &Slot<'a>) -> LiveTasks<'a> {
         let mut live = LiveTasks::default();
         for task in slot.live() {
@@ -346,7 +353,8 @@ impl<'a> Planner<'a> {
                 NodeEligibility::Gone if !self.state.is_awaited_by_rotation(task) => {
                     self.push(TaskChange::Orphan(task.id));
                 }
-                // Mark the task for shutdown, so that the node stops it if it comes back.
+                // Mark the task for shutdown, so that the node stops it if it comes back. The slot
+                // does not wait for that.
                 NodeEligibility::Gone | NodeEligibility::Lost => {
                     self.set_desired_state(task, TaskState::Shutdown);
                 }
@@ -431,6 +439,7 @@ impl<'a> Planner<'a> {
         };
         let Some(node) = node else { return false };
 
+        // Count the task now, so that the rest of this plan takes it into account.
         self.load.add(node);
         self.reservations.add(node, &spec.task);
         service_load.add(node);

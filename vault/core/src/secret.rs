@@ -284,9 +284,8 @@ impl Secret {
     pub(crate) fn record_moves(&mut self, before: &Self, index: u64) {
         let mut moves = self.versions.moves().clone();
 
-        // Canary tasks were reading the pending version instead of `current`. If the canary was
-        // abandoned, record this as if the `current` label had been moved away from the pending
-        // version.
+        // A canary that ends without making its version current has been rolled back. Its tasks
+        // were reading that version as `current`, so record that the label has moved away from it.
         if let Some(number) = before.canary_version()
             && self.canary_version() != Some(number)
             && self.current() != number
@@ -305,6 +304,7 @@ impl Secret {
             moves.insert(Move { label: VersionLabel::standby(), number: before.standby(), index });
         }
 
+        // A move matters only while its version is retained.
         moves.retain(|label_move| self.version(label_move.number).is_some());
         self.versions.set_moves(moves);
     }

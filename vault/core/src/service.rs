@@ -399,7 +399,7 @@ impl TaskSpec {
         if bytes > COMMAND_BYTES_MAX {
             return Err(SpecError::CommandTooLong { bytes });
         }
-        if self.strings().any(|word| word.contains('\0')) {
+        if self.strings().any(|string| string.contains('\0')) {
             return Err(SpecError::Nul);
         }
 
@@ -408,6 +408,8 @@ impl TaskSpec {
         if let Some(index) = malformed {
             return Err(SpecError::Env { position: index.saturating_add(1) });
         }
+
+        // Templates are only checked here, so the parsed form is not kept.
         for (_, value) in self.env.iter().filter_map(|entry| entry.split_once('=')) {
             if value.contains("{{") {
                 Template::parse(value.as_bytes())?;
@@ -420,9 +422,11 @@ impl TaskSpec {
         self.grants.iter().try_for_each(Grant::validate)?;
 
         self.health.as_ref().map_or(Ok(()), Health::validate)?;
+
         // A command's limits follow the same rules as a container's.
         ContainerOptions::from_limits(self.limits).validate()?;
         if let Some(image) = &self.image {
+            // A container's limits belong in its options.
             if self.limits != Limits::default() {
                 return Err(SpecError::ForCommands);
             }

@@ -295,8 +295,8 @@ impl State {
             if has_actor { self.attribute(&permissions, &command.action) } else { None };
 
         // A retry gets the outcome of the first attempt, and changes nothing.
-        let request = command.request;
-        let cached = request.and_then(|id| self.requests.outcome(id));
+        let request_id = command.request;
+        let cached = request_id.and_then(|id| self.requests.outcome(id));
         #[cfg(any(test, feature = "planted"))]
         let cached = cached.filter(|_| !planted::on(Bug::RetryAppliedTwice));
         if let Some(outcome) = cached {
@@ -311,9 +311,9 @@ impl State {
             self.catalog_index = index;
         }
 
-        // The manager proposes such a request again, so its refusal must not be cached.
+        // The manager proposes a request again after resealing it, so do not cache that refusal.
         let will_retry = matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
-        if !will_retry && let Some(id) = request {
+        if !will_retry && let Some(id) = request_id {
             self.requests.insert(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
         }
 
@@ -576,8 +576,8 @@ impl State {
         }
 
         let mut after = Task::clone(before);
-        // A task that has not started is sent the versions in `held`, so its node must not pick
-        // them.
+        // While a task is only assigned, `held` decides which versions it is sent, so its node must
+        // not be able to set it.
         if status.state > TaskState::Assigned
             && let Some(held) = held.and_then(|held| self.only_granted(before, &held))
         {
@@ -600,6 +600,7 @@ impl State {
             self.workload_index = stamp.index;
         }
 
+        // A task that has exited no longer uses any version.
         if after.status.state.has_ended() {
             after.held.clear();
             after.opened.clear();
@@ -620,7 +621,8 @@ fn orphaned(task: &Task, at: Timestamp) -> Option<Task> {
     Some(Task { status, held: Vec::new(), opened: Vec::new(), ..task.clone() })
 }
 
-/// Returns a new task that has no slot or spec.
+/// Returns a task that has just been assigned to `node`. Its slot and spec index are 0, and it
+/// holds no versions, unless the caller overrides those fields.
 fn assigned_task(stamp: &Stamp, id: TaskId, service: ServiceId, node: NodeId) -> Task {
     Task {
         id,

@@ -221,6 +221,7 @@ impl Progress {
             self.since = now;
         }
         if self.is_new_run(&seen) {
+            // A new run joins the current network, and ends an operator's dismissal.
             self.lacks_network = false;
             if matches!(self.phase, Phase::Dismissed) {
                 self.phase = Phase::Idle;
@@ -282,6 +283,7 @@ impl Progress {
         let previous = self.seen.condition;
         let is_same_run = !self.is_new_run(seen);
 
+        // Only a holder that is down for an uncertain reason needs a verdict.
         let is_doubtful_stop = reported == Stopped && seen.is_run_inherited;
         if !is_doubtful_stop && !matches!(reported, Crashed | Finished | Inactive) {
             return reported;
@@ -314,29 +316,26 @@ impl Progress {
         if reported != Inactive {
             return reported;
         }
+
+        // The engine no longer knows how it ended. Assume a request, unless the holder has yet to
+        // prove its values, or was on trial during a gap in the surveys.
         if is_continuous && !self.phase.is_unproven() { Stopped } else { Finished }
     }
 
-    /// Fills in what the engine no longer knows, and returns whether the holder has other versions.
+    /// Completes `seen` from the stored observation, where the engine no longer knows a detail.
+    ///
+    /// Returns whether the survey shows other held versions than the stored observation does. The
+    /// versions assumed after a reload are not compared, because a reload begins a trial anyway.
     fn carry_over(&self, seen: &mut Observation) -> bool {
-        let is_new_run = self.is_new_run(seen);
+        let shows_held_versions = self.shows_held_versions(seen);
         if seen.run.is_empty() {
             seen.run.clone_from(&self.seen.run);
         }
 
-        // The node does not record the reloads of a container that has not opted in.
-        let is_recorded =
-            seen.kind == HolderKind::Unit || seen.settings.on_rotation != OnRotation::Nothing;
-        // systemd calls a unit active before it has loaded its credentials. If it then exits at
-        // once, this survey is the only one that shows which versions it ran with.
-        let has_unit_just_exited = seen.kind == HolderKind::Unit && self.seen.condition.is_alive();
-        let is_known =
-            is_new_run || has_unit_just_exited || (is_recorded && seen.condition.is_alive());
-
         let mut has_new_values = false;
         for (volume, mount) in &mut seen.mounts {
             let Some(previous) = self.seen.mounts.get(volume) else { continue };
-            if !is_known || mount.held.is_empty() {
+            if !shows_held_versions || mount.held.is_empty() {
                 mount.held.clone_from(&previous.held);
             }
             if seen.id == self.seen.id {
@@ -345,10 +344,23 @@ impl Progress {
             has_new_values |= !previous.held.is_empty() && mount.held != previous.held;
         }
 
-        if seen.is_reload() && !is_known {
+        // Nothing says which versions it has reloaded, so assume the newest.
+        if seen.is_reload() && !shows_held_versions {
             seen.catch_up();
         }
         has_new_values
+    }
+
+    /// Returns whether `seen` can be trusted to say which versions the holder has.
+    fn shows_held_versions(&self, seen: &Observation) -> bool {
+        // The node does not record the reloads of a container that has not opted in.
+        let is_recorded =
+            seen.kind == HolderKind::Unit || seen.settings.on_rotation != OnRotation::Nothing;
+        // systemd calls a unit active before it has loaded its credentials. If it then exits at
+        // once, this survey is the only one that shows which versions it ran with.
+        let was_live_unit = seen.kind == HolderKind::Unit && self.seen.condition.is_alive();
+
+        self.is_new_run(seen) || was_live_unit || (is_recorded && seen.condition.is_alive())
     }
 
     /// Ends the intent to start the holder once it has started, or once a start is no longer
@@ -451,13 +463,15 @@ impl Progress {
             | Condition::Crashed
             | Condition::Stranded
             | Condition::StartFailed => true,
-            // After this long, Docker Swarm is assumed to have replaced it on another node.
+            // This is a failure only until Docker Swarm is assumed to have replaced it elsewhere.
             Condition::Replaced => self.steady(now) < REPLACEMENT,
-            // Any other program may simply have done its work.
+            // A clean exit is a failure only on trial, and only if Coffer restarts the holder. Any
+            // other program may simply have done its work.
             Condition::Finished | Condition::Cycling => {
                 is_on_trial && on_rotation == OnRotation::Restart
             }
-            // Nothing is left to try the next change with.
+            // `--rm` has removed it. That counts against the change only if it was on trial
+            // with the newest values.
             Condition::Vanished => {
                 is_on_trial && on_rotation != OnRotation::Nothing && !self.seen.is_outdated()
             }
@@ -523,9 +537,9 @@ impl Progress {
             return;
         }
 
-        // It must outlast its longest failed run.
+        // To count as working, a holder that has failed must outlast its longest failed run.
         let lasted = self.failure.as_ref().map_or(Duration::ZERO, |failure| failure.lasted);
-        let has_recovered = match &mut self.phase {
+        let is_working = match &mut self.phase {
             Phase::Proving(trial) => trial.is_passed(&self.seen, steady, lasted),
             Phase::Failing => {
                 self.seen.condition == Condition::Up && steady >= lasted.saturating_add(RECOVERY)
@@ -534,7 +548,7 @@ impl Progress {
                 false
             }
         };
-        if has_recovered {
+        if is_working {
             // A failure that had nothing to do with a change leaves nothing to watch.
             let was_unrelated = self.failure.take().is_some_and(|failure| !failure.is_blamed);
             self.phase = if was_unrelated { Phase::Idle } else { Phase::Watched };

@@ -40,6 +40,7 @@ impl Restarts {
                 continue;
             }
 
+            // Name a dependency only for a holder that may be waiting for it.
             let is_waiting = is_failing || holder.awaits_restart();
             let dependency =
                 if is_waiting { self.awaited_dependency(key, dependencies) } else { None };
@@ -51,15 +52,16 @@ impl Restarts {
 
         self.ask_for_turns(&mut uses, dependencies);
 
-        let named = uses.into_iter().map(|(volume, usage)| VolumeUse {
+        let report = uses.into_iter().map(|(volume, usage)| VolumeUse {
             volume: volume.to_owned(),
             shown: self.survey.shown.get(volume).cloned().unwrap_or_default(),
             ..usage
         });
-        named.collect()
+        report.collect()
     }
 
-    /// Chooses each volume's next holder. It needs the turn of every volume whose change it gets.
+    /// Chooses the holder to restart next for each volume. A holder needs the turn of every volume
+    /// that has new versions for it.
     fn ask_for_turns(&self, uses: &mut Uses<'_>, dependencies: &Dependencies) {
         let failing = self.holders.iter().filter(|(_, holder)| holder.failure.is_some());
         let needed: BTreeSet<_> = failing.flat_map(|(key, _)| dependencies.all_of(key)).collect();
@@ -72,10 +74,12 @@ impl Restarts {
             candidates.push(Candidate { holder, is_needed, is_rollback });
         }
 
-        // Those that fewer failures can hold back go first, or they would wait behind the others.
+        // Put first the holders that a failing one depends on, then rollbacks, then those that need
+        // the fewest turns. Fewer failures can hold these back, so they must not wait for the rest.
         candidates.sort_by_key(|Candidate { holder, is_needed, is_rollback }| {
-            let turns = holder.seen.mounts.values().filter(|mount| mount.is_outdated()).count();
-            (!is_needed, !is_rollback, turns)
+            let turn_count =
+                holder.seen.mounts.values().filter(|mount| mount.is_outdated()).count();
+            (!is_needed, !is_rollback, turn_count)
         });
 
         for Candidate { holder, is_needed, is_rollback } in candidates {
@@ -106,7 +110,7 @@ impl Restarts {
         changes.next() == Some(true) && changes.all(|is_proven| is_proven)
     }
 
-    /// Describes a holder's use of one volume. `dependency` must be restarted before it.
+    /// Describes a holder's use of one volume. `dependency` is the holder that it is waiting for.
     fn describe(
         &self,
         holder: &Progress,
@@ -216,11 +220,14 @@ impl Restarts {
     }
 
     /// Says why a holder that Coffer owes a start is not running, and whether that should pass.
+    /// Returns `None` if no start is owed, or if the restart is going normally so far.
     fn start_problem(&self, holder: &Progress) -> Option<HolderFailure> {
         let Progress { seen, attempts, .. } = holder;
         if !matches!(holder.phase, Phase::Owed(_)) {
             return None;
         }
+
+        // A holder that is still up has a problem only if the request to restart it failed.
         if seen.condition.is_alive() {
             let error = attempts.error.as_ref()?;
             let is_settled = seen.condition != Condition::Changing;

@@ -100,7 +100,8 @@ impl<'a> Planner<'a> {
     pub(super) fn plan_job(&mut self, job: &Service, slots: &[Slot<'a>], service_load: &mut Load) {
         // A global job runs on all of its nodes at once.
         let concurrency = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
-        let mut busy = saturate::<u64>(slots.iter().filter(|slot| self.is_busy(job, slot)).count());
+        let busy_slots = slots.iter().filter(|slot| self.is_busy(job, slot));
+        let mut busy_count = saturate::<u64>(busy_slots.count());
 
         let is_paused = self.state.is_run_paused(job);
         for slot in slots {
@@ -116,9 +117,9 @@ impl<'a> Planner<'a> {
             match stage(job, &slot.tasks) {
                 // A slot that awaits a retry already counts as busy.
                 Stage::Active => _ = self.fill_slot(job, slot, service_load),
-                Stage::Open if busy < concurrency => {
+                Stage::Open if busy_count < concurrency => {
                     let has_started = self.fill_slot(job, slot, service_load);
-                    busy = busy.saturating_add(u64::from(has_started));
+                    busy_count = busy_count.saturating_add(u64::from(has_started));
                 }
                 Stage::Open | Stage::Completed | Stage::Failed => {}
             }

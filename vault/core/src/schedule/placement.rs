@@ -51,10 +51,11 @@ pub(super) fn grace_deadline(node: &Node) -> Option<Timestamp> {
         .then(|| Timestamp::from_secs(down_secs).plus(GRACE_NS))
 }
 
-/// Returns a node's eligibility for a service's tasks. `service` is `None` if it has been removed.
+/// Returns a node's eligibility for a service's tasks. `node` or `spec` is `None` if the node or
+/// the service has been removed.
 pub(super) fn eligibility(
     node: Option<&Node>,
-    service: Option<&ServiceSpec>,
+    spec: Option<&ServiceSpec>,
     now: Timestamp,
 ) -> NodeEligibility {
     let Some(node) = node else { return NodeEligibility::Gone };
@@ -73,7 +74,7 @@ pub(super) fn eligibility(
         // The node is reachable, but no longer runs tasks.
         (NodeStatus::Ready, _) if !runs_tasks(node) => NodeEligibility::Gone,
         (NodeStatus::Ready, Availability::Drain) => NodeEligibility::Draining,
-        (NodeStatus::Ready, _) if service.is_some_and(|spec| !spec.admits(node)) => {
+        (NodeStatus::Ready, _) if spec.is_some_and(|spec| !spec.admits(node)) => {
             NodeEligibility::Unsuitable
         }
         (NodeStatus::Ready, Availability::Pause) => NodeEligibility::Keeps,
@@ -205,6 +206,7 @@ fn blocked_nodes(state: &State, service: &Service) -> Option<BTreeMap<Blocker, V
         let blocker = match eligibility(Some(node), Some(spec), state.clock()) {
             NodeEligibility::Accepts if is_full => Blocker::Full,
             NodeEligibility::Accepts => match reservations.shortage(node, &spec.task) {
+                // A global service needs a task on every node, so the others still matter.
                 None if spec.is_global() => {
                     is_placeable = true;
                     continue;
@@ -276,20 +278,20 @@ impl Planner<'_> {
     /// attract secrets by choosing its own group. Such a node is a candidate in every group.
     pub(super) fn choose_node(
         &self,
-        service: &ServiceSpec,
+        spec: &ServiceSpec,
         service_load: &Load,
         streak: &RejectionStreak,
     ) -> Option<NodeId> {
         let mut candidates: Vec<_> = self.nodes.iter().collect();
         candidates.retain(|node| {
-            self.fits(node, service)
-                && !service_load.is_full(node.id, service.placement.max_per_node)
+            self.fits(node, spec) && !service_load.is_full(node.id, spec.placement.max_per_node)
         });
+        // Avoid the nodes that have been rejecting tasks, if there are others.
         streak.narrow(&self.rejecting, &mut candidates);
 
-        for preference in &service.placement.preferences {
+        for preference in &spec.placement.preferences {
             let has_group =
-                |node: &Node| !service.task.reads_secrets() || preference.is_confirmed_for(node);
+                |node: &Node| !spec.task.reads_secrets() || preference.is_confirmed_for(node);
             let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
             for node in candidates.iter().filter(|node| has_group(node)) {
                 let count = groups.entry(preference.group(node)).or_default();

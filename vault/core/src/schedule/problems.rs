@@ -110,7 +110,8 @@ impl DesiredSlot<'_> {
 
     /// Returns whether the slot has lacked a running task for longer than a restart should take.
     fn has_been_empty_too_long(&self, state: &State, now: Timestamp) -> bool {
-        let mut since = self.since;
+        // The wait counts from the latest change to the slot or to any of its tasks.
+        let mut empty_since = self.since;
         let mut timeout_ns = TASK_MISSING_NS;
 
         for task in &self.tasks {
@@ -129,10 +130,11 @@ impl DesiredSlot<'_> {
                 timeout_ns = self.start_ns();
                 task.created_at
             };
-            since = since.max(last_change);
+            empty_since = empty_since.max(last_change);
         }
 
-        !self.is_finished() && since.plus(self.service.spec.restart.delay_ns).plus(timeout_ns) < now
+        let deadline = empty_since.plus(self.service.spec.restart.delay_ns).plus(timeout_ns);
+        !self.is_finished() && deadline < now
     }
 
     /// Returns how long a task may take to start. A task with a health check counts as started when

@@ -45,10 +45,11 @@ pub(super) fn next_attempt(
         (_, RestartCondition::Never) => false,
     };
 
-    // A task that outlasted the window starts the count again. For both settings, 0 means no limit.
+    // A task that outlasted the window starts the count again. A window of 0 means that none does.
     let ran_ns = task.started.map_or(0, |started| ended_at.since(started));
     let is_new_window = policy.window_ns > 0 && ran_ns >= policy.window_ns;
     let attempt = match policy.attempts_max {
+        // Without a limit, attempts are not counted.
         0 => 0,
         _ if is_new_window => 1,
         _ => task.attempt.saturating_add(1),

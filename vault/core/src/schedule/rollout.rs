@@ -97,7 +97,7 @@ impl<'a> Rollout<'a> {
 
     /// Pauses, rolls back or finishes an update, and sets how many more slots it may change.
     fn advance(&mut self, update: &Update, summary: &SlotSummary, now: Timestamp) {
-        // Compare the share of failures with the allowed one, without dividing.
+        // This is `failures / slots > failures_permille / PERMILLE`, multiplied out.
         let failed = summary.failures.saturating_mul(PERMILLE.into());
         let allowed = summary.slots.saturating_mul(self.rules.failures_permille.into());
         let must_stop = failed > allowed && self.rules.on_failure != FailureAction::Continue;
@@ -115,6 +115,7 @@ impl<'a> Rollout<'a> {
             return;
         }
 
+        // Once every slot is updated, finish when the last monitoring period has ended.
         if summary.old == 0 && summary.changing == 0 {
             let monitor_end =
                 update.started_at.plus(self.rules.monitor_ns).max(summary.watched_until);
@@ -132,9 +133,10 @@ impl<'a> Rollout<'a> {
         };
     }
 
-    /// Spares the healthy tasks until new values have run in one slot for the monitoring period. A
-    /// slot whose task has failed goes first, since it is restarted with them anyway.
+    /// Holds back an update for new values until one task has run with them for the monitoring
+    /// period. If a slot's task has failed, that slot tries them first, since it restarts anyway.
     fn wait_for_first_task(&mut self, update: &Update, slots: &[Slot<'_>], now: Timestamp) {
+        // Waiting is pointless if a failure would not stop the update.
         let spec = &self.service.spec;
         if update.cause != Cause::Values
             || spec.task.follow != Follow::Restart
@@ -165,6 +167,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Counts the slots by their progress. Tasks created after log index `since` are the update's.
+    /// Also schedules a wakeup for the end of any slot's update delay.
     fn summarize(&mut self, slots: &[Slot<'_>], since: u64, now: Timestamp) -> SlotSummary {
         let mut summary = SlotSummary { slots: saturate(slots.len()), ..SlotSummary::default() };
         for slot in slots {
@@ -185,6 +188,7 @@ impl<'a> Rollout<'a> {
                 summary.changing = summary.changing.saturating_add(1);
             }
 
+            // The update lasts until its tasks have been monitored.
             if newest.created_index > since
                 && let Some(started) = newest.started
             {

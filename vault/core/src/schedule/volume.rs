@@ -18,6 +18,7 @@ impl Planner<'_> {
         let mut missing: BTreeSet<_> = placed.map(|node| node.id).collect();
 
         for copy in state.tasks().of_service(volume.id) {
+            // The copy was told to shut down, but the placement now includes its node again.
             let is_placed_again =
                 copy.desired == TaskState::Shutdown && missing.contains(&copy.node);
             if copy.status.state.has_ended() {
@@ -33,6 +34,7 @@ impl Planner<'_> {
             }
         }
 
+        // Like a global service's tasks, copies are told apart by node, and all use slot 0.
         for node in missing {
             let id = (self.new_id)();
             let copy =

@@ -38,7 +38,7 @@ type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict
 /// Returns a decision for every canary that has passed or failed by `now`.
 pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<Decision> {
     let mut groups = RotationGroups::new();
-    let previous = std::mem::take(&mut timers.healthy_since);
+    let previous_timers = std::mem::take(&mut timers.healthy_since);
     let subscribers_by_object = subscribers(state);
     let mut canary_targets = CanaryTargets::new();
 
@@ -57,9 +57,9 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
             verdict = Verdict::Failed(Failure { service: String::new(), reason });
         }
 
-        // Any other verdict drops the timer, so the monitor period starts again.
+        // Only a healthy canary keeps its timer. For any other, the monitor period starts again.
         let key = (object.id, version.number);
-        let since = previous.get(&key).copied().unwrap_or(now);
+        let since = previous_timers.get(&key).copied().unwrap_or(now);
         if verdict == Verdict::Healthy {
             timers.healthy_since.insert(key, since);
             if trial.must_wait(subscribers, since, now) {
@@ -67,7 +67,9 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
             }
         }
 
-        groups.entry((class, object.canary_started_at(version))).or_default().push((key, verdict));
+        // Objects whose canaries started at the same time were rotated together.
+        let started_at = object.canary_started_at(version);
+        groups.entry((class, started_at)).or_default().push((key, verdict));
     }
 
     decide_groups(state, groups)
@@ -214,12 +216,13 @@ impl Trial<'_> {
             worst = worst.max(verdict);
         }
 
-        // Wait for the canary tasks that have yet to start, unless the current spec has none.
+        // Wait for the canary tasks that have yet to start. They will use the current spec, so
+        // they matter only if that spec follows the object.
         let spec = &service.spec;
-        let slots = slots.iter().filter(|slot| **slot <= spec.replicas);
-        let expected = if spec.is_global() { nodes.len() } else { slots.count() };
-        let is_missing = specs.contains(&service.spec_index) && healthy.len() < expected;
-        if is_missing { worst.max(Verdict::Wait) } else { worst }
+        let desired_slots = slots.iter().filter(|slot| **slot <= spec.replicas);
+        let expected = if spec.is_global() { nodes.len() } else { desired_slots.count() };
+        let lacks_tasks = specs.contains(&service.spec_index) && healthy.len() < expected;
+        if lacks_tasks { worst.max(Verdict::Wait) } else { worst }
     }
 
     /// Judges one task. Returns `None` if the task gives no evidence about the version.
@@ -229,7 +232,7 @@ impl Trial<'_> {
         let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
             || (state == TaskState::Complete && is_long_running);
 
-        let held = HeldVersion::new(self.object.id, self.version.number);
+        let canary_version = HeldVersion::new(self.object.id, self.version.number);
         if has_failed {
             let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };
             // A failure from before the canary says nothing about the new version.
@@ -239,7 +242,7 @@ impl Trial<'_> {
             (state == TaskState::Complete).then_some(Verdict::Healthy)
         } else if state < TaskState::Running {
             Some(Verdict::Wait)
-        } else if task.held.binary_search(&held).is_ok() {
+        } else if task.held.binary_search(&canary_version).is_ok() {
             Some(Verdict::Healthy)
         } else if task.seen >= self.object.meta.version_index {
             // The task has seen the change, but does not hold the version.

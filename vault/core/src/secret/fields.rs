@@ -190,10 +190,13 @@ fn compact(json: &[u8]) -> Result<Zeroizing<Vec<u8>>, FieldsError> {
 
     for &byte in json {
         match byte {
+            // Inside a string, every byte is kept, and only an unescaped quote ends it.
             _ if is_escaped => is_escaped = false,
             b'\\' if is_in_string => is_escaped = true,
             b'"' if is_in_string => is_in_string = false,
             _ if is_in_string => {}
+
+            // Outside strings, drop whitespace, and count the strings and the nesting.
             b' ' | b'\t' | b'\n' | b'\r' => continue,
             b'"' if strings == STRINGS_MAX => return Err(FieldsError::TooManyStrings),
             b'"' => {

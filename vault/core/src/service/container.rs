@@ -374,12 +374,14 @@ impl ContainerOptions {
             }
         }
 
+        // A container cannot reserve more than it may use.
         let exceeds_cpus = limits.nano_cpus > 0 && reserved.nano_cpus > limits.nano_cpus;
         let exceeds_memory = limits.memory_bytes > 0 && reserved.memory_bytes > limits.memory_bytes;
         if exceeds_cpus || exceeds_memory {
             return Err(ContainerError::Reserved);
         }
 
+        // This is the range that the kernel accepts.
         if !(-1_000..=1_000).contains(&self.oom_score_adj) {
             return Err(ContainerError::OomScore(self.oom_score_adj));
         }
@@ -399,7 +401,8 @@ impl ContainerOptions {
         self.mounts.iter().any(|mount| is_in(&resolve_var_run(&mount.target), &path))
     }
 
-    /// Checks that the mounts have distinct, absolute targets that leave the task's files visible.
+    /// Checks that the mounts have distinct, absolute targets that leave the task's files visible,
+    /// that bind sources are absolute, and that the paths and names fit in the size limit.
     fn validate_mounts(&self) -> Result<(), ContainerError> {
         let lengths = self.mounts.iter().map(|mount| match &mount.source {
             Source::Bind { path, .. } => mount.target.len().saturating_add(path.len()),

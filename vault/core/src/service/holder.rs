@@ -170,7 +170,8 @@ impl fmt::Display for Cause {
                 &format!("it is not restarted, because its folder no longer has {path}")
             }
             Self::Copied => {
-                "the engine's settings for it contain an old value, inside another variable or an argument; change them and recreate it, or see 'coffer import compose'"
+                "the engine's settings for it contain an old value, inside another variable or \
+                 an argument; change them and recreate it, or see 'coffer import compose'"
             }
             Self::NotNotified => "it has not opened the new version",
             Self::IgnoredSignal => "it was notified, but has not opened the new version",

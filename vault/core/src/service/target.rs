@@ -46,6 +46,7 @@ impl TaskSpec {
     pub(super) fn validate_targets(&self) -> Result<(), TargetPathError> {
         let mut by_path: BTreeMap<String, &Grant> = BTreeMap::new();
         for grant in self.files() {
+            // Only a container can have a target outside the secrets or configs directory.
             let name = grant.name_in_directory();
             if name.is_none() && self.image.is_none() {
                 return Err(TargetError::Absolute.into());

@@ -60,8 +60,11 @@ impl TaskSpec {
     pub(super) fn validate_variables(&self, is_volume: bool) -> Result<(), VariableError> {
         // A running command's variables cannot change. A volume's holders read them at each start.
         let is_live = !is_volume && matches!(self.follow, Follow::Live(_));
+
+        // A folder's variables cannot be updated live, or be passed to a service's container.
         let has_unusable_variables =
             self.environment.has_variables && (is_live || self.image.is_some());
+        // A tag is for filling in placeholders, which only a volume does.
         let has_unusable_tag = self.environment.tag.is_some() && !is_volume;
         if has_unusable_variables || has_unusable_tag {
             return Err(VariableError::Folders);
@@ -71,6 +74,7 @@ impl TaskSpec {
         let mut names: BTreeSet<&str> = entries.map(|(name, _)| name).collect();
         for grant in &self.grants {
             let Some(variable) = &grant.variable else { continue };
+            // A config can be a variable only in a volume.
             let may_be_variable = grant.is_file() && (grant.class.is_secret() || is_volume);
             if !may_be_variable {
                 return Err(VariableError::NoSecret { name: grant.name.clone() });

@@ -304,6 +304,7 @@ impl ServiceSpec {
         {
             return Err(SpecError::NoVariables { name: grant.name.clone() });
         }
+        // A tagged volume only fills in placeholders, and shows no files.
         if environment.tag.is_some() && !self.task.only_follows_one_folder() {
             return Err(SpecError::Placeholders);
         }
@@ -392,10 +393,10 @@ impl VolumeReport {
             TOO_MANY.clone_into(&mut self.blind_spot);
         }
 
-        // Small entries come first, so that a large volume leaves the others complete.
+        // Small volumes take their share first, so that a large one cannot crowd them out.
         let mut by_size: Vec<_> = self.volumes.iter_mut().collect();
         by_size.sort_by_cached_key(|usage| {
-            // A holder with few versions still takes its share of the report.
+            // Holders are limited too, so each weighs at least an equal share of the versions.
             let min_size = HELD_REPORTED_MAX / HOLDERS_REPORTED_MAX;
             let sizes = usage.holders.iter().map(|holder| holder.held.len().max(min_size));
             sizes.fold(usage.shown.len(), usize::saturating_add)
