@@ -139,6 +139,9 @@ impl Record {
             Some(Owner::User(name)) => name,
             Some(Owner::Team(_)) | None => self.attribution.identity.as_str(),
         };
+
+        // An action that the cluster took on its own has no user. Call number 0 is searchable only
+        // for such an action.
         let call_terms = [
             (!identity.is_empty()).then_some(Term::Who(identity)),
             actor.client.as_deref().map(|client| Term::Who(client.name())),
@@ -148,11 +151,13 @@ impl Record {
             (actor.call != 0 || self.has_no_caller()).then_some(Term::Call(actor.call)),
             (self.outcome != 0).then_some(Term::Refused),
         ];
+
         let removed =
             self.removed.iter().flat_map(|object| [object.id.as_str(), object.name.as_str()]);
-        // `Term::Removed` explains why each text yields two terms.
-        let removed = removed.flat_map(|text| [false, true].map(|flag| Term::Removed(text, flag)));
-        let objects = self.touched.iter().copied().map(Term::Object);
-        objects.chain(call_terms.into_iter().flatten()).chain(removed)
+        // `Term::Removed` explains why each ID or name yields two terms.
+        let removals = removed.flat_map(|key| [false, true].map(|flag| Term::Removed(key, flag)));
+
+        let object_terms = self.touched.iter().copied().map(Term::Object);
+        object_terms.chain(call_terms.into_iter().flatten()).chain(removals)
     }
 }

@@ -106,10 +106,18 @@ pub struct Audit(Option<Arc<Shared>>);
 struct Shared {
     queue: Arc<RecordQueue>,
     thread: Option<JoinHandle<()>>,
-    opened: Arc<FilesCell>,
+    files: Arc<FilesCell>,
     /// The liveness monitors of the three log writers. Monitoring starts before the writers exist.
     pulses: [DiskActivity; 3],
     keep_secs: u64,
+}
+
+/// Which thread loads the logs at startup.
+enum LoadMode {
+    /// The calling thread, which gets any error.
+    Foreground,
+    /// The writer thread, which exits the process on an error. Tests use `before_load` to delay it.
+    Background { before_load: Box<dyn FnOnce() + Send> },
 }
 
 impl Drop for Shared {
@@ -144,39 +152,39 @@ impl Audit {
         }
         let directory =
             AuditDirectory { location, key: key.clone(), fault, pulses: Default::default() };
-        let is_large = directory.is_large()?;
-        Self::start(directory, settings, is_large.then_some(|| ()))
+        let mode = if directory.is_large()? {
+            LoadMode::Background { before_load: Box::new(|| ()) }
+        } else {
+            LoadMode::Foreground
+        };
+        Self::start(directory, settings, mode)
     }
 
-    /// Starts the writer thread. If `in_background` is set, the thread calls it and then loads the
-    /// files itself.
-    fn start(
-        directory: AuditDirectory,
-        settings: Settings,
-        in_background: Option<impl FnOnce() + Send + 'static>,
-    ) -> Result<Self, LogError> {
+    /// Loads the logs as `mode` says, and starts the writer thread.
+    fn start(dir: AuditDirectory, settings: Settings, mode: LoadMode) -> Result<Self, LogError> {
         let queue = Arc::<RecordQueue>::default();
-        let files_cell = Arc::<FilesCell>::default();
-        let pulses = directory.pulses.clone();
+        let files = Arc::<FilesCell>::default();
+        let pulses = dir.pulses.clone();
         let keep_secs = settings.keep_secs;
-        let guard = WriterGuard { waiting: Arc::clone(&queue), opened: Arc::clone(&files_cell) };
+        let guard = WriterGuard { queue: Arc::clone(&queue), files: Arc::clone(&files) };
 
         let builder = std::thread::Builder::new().name("audit".into());
-        let spawned = if let Some(before_load) = in_background {
-            builder.spawn(move || {
+        let spawned = match mode {
+            LoadMode::Foreground => {
+                let writer = WriterThread::open(dir, settings, guard)?;
+                builder.spawn(move || writer.run())
+            }
+            LoadMode::Background { before_load } => builder.spawn(move || {
                 before_load();
-                match WriterThread::open(directory, settings, guard) {
-                    Ok(writer_loop) => writer_loop.run(),
+                match WriterThread::open(dir, settings, guard) {
+                    Ok(writer) => writer.run(),
                     Err(error) => fail_stop::after_audit_unreadable(&error),
                 }
-            })
-        } else {
-            let writer_loop = WriterThread::open(directory, settings, guard)?;
-            builder.spawn(move || writer_loop.run())
+            }),
         };
 
         let thread = Some(spawned.map_err(files::io_error("starting the writer of"))?);
-        Ok(Self(Some(Arc::new(Shared { queue, thread, opened: files_cell, pulses, keep_secs }))))
+        Ok(Self(Some(Arc::new(Shared { queue, thread, files, pulses, keep_secs }))))
     }
 
     /// Sets the time against which the age of records is measured. The local clock is never used
@@ -196,7 +204,7 @@ impl Audit {
 
     /// Returns the logs if they have been loaded.
     fn files(&self) -> Option<&Files> {
-        self.0.as_ref()?.opened.get()
+        self.0.as_ref()?.files.get()
     }
 
     /// Returns the status of each sink.
@@ -222,13 +230,13 @@ impl Audit {
 
     /// Returns one of the logs for reading. Blocks until the files have been loaded.
     pub fn chain(&self, log: Log) -> Option<&Chain> {
-        Some(log.select(&self.0.as_ref()?.opened.wait()?.chains).as_ref())
+        Some(log.select(&self.0.as_ref()?.files.wait()?.chains).as_ref())
     }
 
     /// Returns the records that were copied out of a full log before it dropped them, or `None` if
     /// the log has never been full. Blocks until the files have been loaded.
     pub fn rescued(&self, log: Log) -> Option<&Chain> {
-        log.select(&self.0.as_ref()?.opened.wait()?.rescued).get().map(AsRef::as_ref)
+        log.select(&self.0.as_ref()?.files.wait()?.rescued).get().map(AsRef::as_ref)
     }
 
     /// Returns the monitors that show whether each writer is waiting on the disk.
@@ -239,13 +247,13 @@ impl Audit {
 
     /// Switches to the newest disk key for all future records.
     pub fn switch_disk_key(&self) {
-        self.0.iter().for_each(|shared| shared.opened.switch_disk_key());
+        self.0.iter().for_each(|shared| shared.files.switch_disk_key());
     }
 
     /// Returns the oldest disk key that any audit file is encrypted with. Until the files are
     /// loaded, this conservatively returns the first key.
     pub fn oldest_disk_key(&self) -> Option<usize> {
-        let Some(files) = self.0.as_ref()?.opened.get() else { return Some(0) };
+        let Some(files) = self.0.as_ref()?.files.get() else { return Some(0) };
         files.all_chains().filter_map(|chain| chain.oldest_disk_key()).min()
     }
 

@@ -148,23 +148,26 @@ impl RecordQueue {
         self.has_space.notify_all();
     }
 
-    /// Waits for work, gives a batch time to accumulate, and returns it.
+    /// Waits for work, gives a batch time to accumulate, and returns it. If no work arrives within
+    /// `idle_max`, the round may be empty, which lets an idle writer drop expired records.
     pub(super) fn next_round(&self, idle_max: Duration) -> Round {
-        let Self { pending, work, has_space, .. } = self;
-        let mut pending = pending.lock();
-        work.wait_while_for(&mut pending, |state| state.is_idle(), idle_max);
-        work.wait_while_for(&mut pending, |state| !state.is_urgent(), FLUSH_INTERVAL);
+        let mut pending = self.pending.lock();
+        self.work.wait_while_for(&mut pending, |state| state.is_idle(), idle_max);
+        self.work.wait_while_for(&mut pending, |state| !state.is_urgent(), FLUSH_INTERVAL);
 
-        let force = pending.is_ending || pending.flushes.iter().any(|flush| flush.with_counts);
         // Preallocate for a batch of similar size, because a growing vector is copied and wiped on
         // each reallocation.
         let buffer = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
         let mut records = std::mem::replace(&mut pending.records, buffer);
-        let now_secs = clock::now().secs();
-        records.extend(pending.aggregator.take_ready(now_secs, force));
-
         let flushes = std::mem::take(&mut pending.flushes);
         let is_ending = pending.is_ending;
+
+        // A shutdown, or a flush that asks for them, releases the records that the rate limit is
+        // holding back.
+        let release_all = is_ending || flushes.iter().any(|flush| flush.with_counts);
+        let now_secs = clock::now().secs();
+        records.extend(pending.aggregator.take_ready(now_secs, release_all));
+
         records.extend(pending.repeats.take_closed(now_secs, is_ending));
         // A reader is waiting, so also write the counts of windows that are still open.
         if !flushes.is_empty() {
@@ -172,7 +175,7 @@ impl RecordQueue {
         }
 
         drop(pending);
-        has_space.notify_all();
+        self.has_space.notify_all();
         Round { records, flushes, is_ending }
     }
 

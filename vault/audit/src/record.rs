@@ -84,14 +84,16 @@ impl RemovedObject {
 }
 
 impl Record {
-    /// Creates a record of a single successful call that touched no objects.
+    /// Creates a record of a single successful call that touched no objects. Its number is 0,
+    /// because it has no position in a log yet.
     pub fn new(timestamp: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
         let mut attribution = attribution.unwrap_or_default();
-        // A refusal may quote what the caller sent, which must not pass for another line of the
-        // log.
+        // A refusal may quote what the caller sent, which must not be able to forge another line
+        // of the log.
         attribution.detail = replace_controls(attribution.detail);
 
-        // The caller's own note takes precedence.
+        // A record has only one note, which is stored in `actor`. The caller's own takes
+        // precedence over the attribution's.
         let note = std::mem::take(&mut attribution.note);
         if actor.note.as_str().is_empty() {
             actor.note = note;
@@ -209,7 +211,8 @@ impl Record {
             self.touched.extend(self.removed.iter().map(|object| object.id));
         }
 
-        // Limit both the number of objects in a record and the size of their names.
+        // Limit both the number of objects in a record and the size of their names. Starting at 1
+        // avoids a division by zero if no object was removed.
         let longest_name = self.removed.iter().map(|object| object.name.len()).fold(1, usize::max);
         let chunk_size = (NAMES_BYTES_MAX / longest_name).clamp(1, OBJECTS_MAX);
         // A failed call has changed nothing, so its list may be truncated.
@@ -219,14 +222,14 @@ impl Record {
 
         let touched = std::mem::take(&mut self.touched);
         let versions = std::mem::take(&mut self.versions);
-        let mut versions = versions.chunks(chunk_size);
-        let mut removed: BTreeMap<_, _> =
+        let mut version_chunks = versions.chunks(chunk_size);
+        let mut removed_by_id: BTreeMap<_, _> =
             self.removed.drain(..).map(|object| (object.id, object)).collect();
 
         let mut records = Vec::new();
         for ids in touched.chunks(chunk_size) {
-            let versions = versions.next().unwrap_or_default().to_vec();
-            let removed = ids.iter().filter_map(|id| removed.remove(id)).collect();
+            let versions = version_chunks.next().unwrap_or_default().to_vec();
+            let removed = ids.iter().filter_map(|id| removed_by_id.remove(id)).collect();
             records.push(Self { touched: ids.to_vec(), versions, removed, ..self.clone() });
         }
         records
@@ -257,6 +260,7 @@ impl Record {
         bytes.extend_from_slice(&self.actor.call.to_le_bytes());
         bytes.extend_from_slice(&self.outcome.to_le_bytes());
         bytes.extend_from_slice(&self.index.to_le_bytes());
+        // The request ID takes up its space even if it is absent.
         bytes.push(u8::from(self.request.is_some()));
         bytes.extend_from_slice(&self.request.unwrap_or_default());
 
@@ -277,6 +281,7 @@ impl Record {
 
         bytes.extend_from_slice(&self.times.to_le_bytes());
         let Attribution { identity, login, binding, detail, .. } = &self.attribution;
+        // The load balancer's address, if there is one, shares a field with the caller's.
         let addresses = match self.actor.balancer {
             Some(balancer) => format!("{},{balancer}", self.address()),
             None => self.address(),
@@ -333,13 +338,14 @@ impl Record {
         record.request = has_request.then_some(take(rest)?);
 
         record.touched = (0..take_count(rest)?).map(|_| take_id(rest)).collect::<Option<_>>()?;
-        let [count] = take(rest)?;
-        let issued = (0..count).map(|_| Issued::decode(take_short(rest)?).map(Arc::new));
+        // Unlike the other lists, the certificates have a one-byte count.
+        let [issued_count] = take(rest)?;
+        let issued = (0..issued_count).map(|_| Issued::decode(take_short(rest)?).map(Arc::new));
         record.issued = issued.collect::<Option<_>>()?;
 
         if take_flag(rest)? {
-            record.actor.client =
-                Some(Arc::new(ClientName::new(take_text(rest)?, take_short(rest)?)));
+            let client = ClientName::new(take_text(rest)?, take_short(rest)?);
+            record.actor.client = Some(Arc::new(client));
         }
 
         record.times = u32::from_le_bytes(take(rest)?);
@@ -359,8 +365,8 @@ impl Record {
         let versions = (0..take_count(rest)?).map(|_| take(rest).map(u32::from_le_bytes));
         record.versions = versions.collect::<Option<_>>()?;
 
-        record.actor.login_user =
-            Some(take_text(rest)?).filter(|user| !user.is_empty()).map(Arc::from);
+        let login_user = take_text(rest)?;
+        record.actor.login_user = (!login_user.is_empty()).then(|| Arc::from(login_user));
         let node = take(rest)?;
         if node != NO_NODE {
             record.actor.node = Some(NodeId::parse(std::str::from_utf8(&node).ok()?).ok()?);

@@ -135,8 +135,9 @@ impl RepeatCounter {
         self.hasher.hash_one((actor.address, actor.key.as_ref().map(KeyDigest::bytes)))
     }
 
-    /// Opens a window if there is room, or adds a source to the open one. Returns the count of the
-    /// window that it replaces.
+    /// Notes a read that went through the Raft log, so that its repeats are only counted. This
+    /// opens a window if there is room, or adds a source to the open one. If it replaces a closed
+    /// window that has counted repeats, it returns their record, which the caller must queue.
     pub(super) fn open(
         &mut self,
         key: ReadKey,
@@ -151,6 +152,8 @@ impl RepeatCounter {
 
         match self.windows.get_mut(&key) {
             Some(window) if window.is_open(now_secs) => {
+                // Remember this read from this source, and the source itself. Past
+                // `SOURCE_READS_MAX`, the remaining room is kept for sources.
                 let recorded = self.sources.by_caller.entry(window.caller).or_default();
                 if recorded.len() < SOURCE_READS_MAX {
                     let read = self.hasher.hash_one((source, &key));
@@ -169,6 +172,7 @@ impl RepeatCounter {
             None => {}
         }
 
+        // Without a window, each further read goes through the Raft log.
         let caller = allowance.map(|allowance| allowance.caller);
         let added = key.versions.len();
         let caller_total = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
@@ -205,15 +209,16 @@ impl RepeatCounter {
 
         let recorded = self.sources.by_caller.entry(window.caller).or_default();
         // A read from a further source gets its own record, for as long as the limits allow.
-        let is_recorded =
-            source == window.source || recorded.contains(&self.hasher.hash_one((source, key)));
-        // A known source stops being recorded first, which leaves room for unknown ones.
+        let read = self.hasher.hash_one((source, key));
+        let is_recorded = source == window.source || recorded.contains(&read);
+        // A source that was seen before has the lower limit, which leaves room for new sources.
         let max = if recorded.contains(&source) { SOURCE_READS_MAX } else { SOURCES_MAX };
         let has_capacity = recorded.len() < max && self.sources.count < ALL_SOURCES_MAX;
         if !is_recorded && has_capacity {
             return ReadKind::NewSource;
         }
 
+        // The record starts at zero times, because this read is added below.
         let counted = window.counted.get_or_insert_with(|| {
             let (touched, versions) = key.versions.iter().copied().unzip();
             let record = Record::new(now, actor.clone(), attribute());
@@ -222,6 +227,7 @@ impl RepeatCounter {
         counted.at = now;
         counted.times = counted.times.saturating_add(1);
         keep_shared_details(counted, actor);
+        // Disclose that this source got no record of its own.
         if !is_recorded {
             TOO_MANY_SOURCES.clone_into(&mut counted.attribution.detail);
         }

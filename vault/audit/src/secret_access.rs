@@ -128,7 +128,8 @@ impl OpenDetails {
 }
 
 impl OpenBuffer {
-    /// Adds `opens` to the line with these details.
+    /// Adds `opens` to the line with these details. To limit the number of lines, it may drop some
+    /// of the details, or leave the opens with the service's rate limiter.
     fn count(&mut self, timestamp: Timestamp, mut details: OpenDetails, opens: u64) {
         let lines = self.lines.entry(details.task).or_default();
         // The more lines a task has, the fewer details a new one keeps.
@@ -141,8 +142,8 @@ impl OpenBuffer {
 
         // A new line is subject to its service's rate limit, which merges the service's tasks.
         if !self.counted.contains_key(&details) {
-            let id = details.service.map_or_else(|| details.task.object(), ServiceId::object);
-            let entry = self.services.entry(id);
+            let owner = details.service.map_or_else(|| details.task.object(), ServiceId::object);
+            let entry = self.services.entry(owner);
             let limiter = entry.or_insert_with(|| ServiceRateLimiter::new(timestamp.secs()));
             // In a merged line, the lowest ID stands for any of the tasks.
             let task = if details.service.is_some() { ObjectId::MIN.into() } else { details.task };
@@ -317,9 +318,9 @@ impl OpenObserver for AuditHook {
             );
         }
 
-        let reader = self.log.0.readers.lock().get(&subtree).copied();
+        let owner = self.log.0.readers.lock().get(&subtree).copied();
         // If the subtree is unknown, its task has just exited, and the open is not recorded.
-        let Some((task, service)) = reader else { return RecordStatus::Kept };
+        let Some((task, service)) = owner else { return RecordStatus::Kept };
 
         self.log.record(OpenDetails {
             task,

@@ -122,20 +122,21 @@ struct State {
 /// The parts of the audit log that a sink thread uses. Holding them does not keep the writer alive.
 pub(super) struct Source {
     pub chains: [Arc<Chain>; 3],
-    pub waiting: Arc<RecordQueue>,
+    pub queue: Arc<RecordQueue>,
     pub dir: Arc<dyn Dir>,
     pub has_names: Option<bool>,
     pub started_at: Instant,
 }
 
 impl Source {
-    /// Reads the next batch, unless its names are not known yet.
-    fn read(&self, before: Option<[u64; 3]>) -> io::Result<Option<Batch>> {
-        let mut batch = read(&self.chains, before)?;
+    /// Reads and formats the records after `cursor`. Returns `None` if the sink should try again
+    /// later, because the names of their objects are not known yet.
+    fn read(&self, cursor: Option<[u64; 3]>) -> io::Result<Option<Batch>> {
+        let mut batch = read(&self.chains, cursor)?;
 
         // Names come from the cluster state, which may lag behind the records after a start.
-        let state = self.waiting.latest_state.get().map(|latest| latest());
-        let state = state.filter(|state| state.cluster().is_some());
+        let latest_state = self.queue.latest_state.get().map(|latest| latest());
+        let state = latest_state.filter(|state| state.cluster().is_some());
         let newest = batch.records.iter().map(|(_, record)| record.index).max().unwrap_or(0);
         let is_state_behind = state.as_ref().is_none_or(|state| state.index() < newest);
         let may_have_names = self.has_names != Some(false);
@@ -165,7 +166,7 @@ impl Source {
     fn record_notice(&self, text: String) {
         let record = Record::notice(clock::now(), ClusterAction::Other, text);
         // This fails only if the audit log has shut down.
-        self.waiting.push([RecordedCall { record, key: None }]).ok();
+        self.queue.push([RecordedCall { record, key: None }]).ok();
     }
 }
 
@@ -269,18 +270,20 @@ impl Progress {
         }
     }
 
-    /// Copies one batch, and returns whether there was anything to copy.
+    /// Copies one batch to the sink and saves the cursor. Returns false if nothing was ready to be
+    /// copied, or if the audit log has closed.
     fn copy(&self, audit: &Weak<Source>) -> io::Result<bool> {
         let state = self.state.lock();
-        let before = state.cursor;
+        let previous_cursor = state.cursor;
         let checkpoint = state.checkpoint.clone();
         drop(state);
 
         // Do not keep the source alive during the write, which may block on a slow sink.
-        let batch = audit.upgrade().map_or(Ok(None), |source| source.read(before))?;
+        let batch = audit.upgrade().map_or(Ok(None), |source| source.read(previous_cursor))?;
         let Some(Batch { mut lines, cursor, gaps, .. }) = batch else { return Ok(false) };
         lines.extend(checkpoint.iter().map(|line| json!({ "Checkpoint": line })));
-        if lines.is_empty() && before == Some(cursor) {
+        // Even without lines, a new or changed cursor must be saved.
+        if lines.is_empty() && previous_cursor == Some(cursor) {
             return Ok(false);
         }
 
@@ -326,8 +329,7 @@ fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch>
 /// Formats a record with the fields of `coffer audit --format json` that do not depend on the
 /// cluster state.
 fn record_to_json(log: Log, record: &Record) -> Value {
-    let actor = &record.actor;
-    let attribution = &record.attribution;
+    let Record { actor, attribution, .. } = record;
     let if_has_caller = |number: u32| (!record.has_no_caller()).then_some(number);
 
     let outcome = match Code::from_i32(record.outcome.cast_signed()) {
@@ -335,8 +337,7 @@ fn record_to_json(log: Log, record: &Record) -> Value {
         code => format!("{code:?}"),
     };
     // Each object gets a version, which is null if it is 0 or missing.
-    let versions = record.versions.iter().map(|number| Some(*number).filter(|number| *number != 0));
-    let versions = versions.chain(std::iter::repeat(None));
+    let version_at = |index: usize| record.versions.get(index).filter(|version| **version != 0);
 
     json!({
         "Log": log.name(),
@@ -347,7 +348,7 @@ fn record_to_json(log: Log, record: &Record) -> Value {
         "Call": record.call(),
         "Outcome": outcome,
         "Objects": record.touched.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "Versions": versions.take(record.touched.len()).collect::<Vec<_>>(),
+        "Versions": (0..record.touched.len()).map(version_at).collect::<Vec<_>>(),
         "Index": record.index,
         "Node": actor.node.map_or_else(String::new, |node| node.to_string()),
         "Client": actor.client.as_deref().map_or("", |client| client.name()),

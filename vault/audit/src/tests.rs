@@ -316,7 +316,8 @@ fn records_queued_during_background_load_are_written_once() {
     (0..50).for_each(|n| std::fs::write(dir.path().join(format!("reads/{n}")), "").unwrap());
     assert!(home.is_large().unwrap());
     let (release, gate) = std::sync::mpsc::channel::<()>();
-    let audit = Audit::start(home, Settings::default(), Some(move || _ = gate.recv())).unwrap();
+    let mode = LoadMode::Background { before_load: Box::new(move || _ = gate.recv()) };
+    let audit = Audit::start(home, Settings::default(), mode).unwrap();
     audit.record_applied(vec![change(1), change(2)]);
     assert_eq!(audit.oldest_disk_key(), Some(0), "no key may be destroyed yet");
     drop(release);

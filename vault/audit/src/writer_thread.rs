@@ -32,14 +32,14 @@ const CALLS_SHARE: u64 = 4;
 
 /// A guard that wakes all waiters when the writer thread exits, even on a panic.
 pub(super) struct WriterGuard {
-    pub waiting: Arc<RecordQueue>,
-    pub opened: Arc<FilesCell>,
+    pub queue: Arc<RecordQueue>,
+    pub files: Arc<FilesCell>,
 }
 
 impl Drop for WriterGuard {
     fn drop(&mut self) {
-        self.opened.set(None);
-        self.waiting.close();
+        self.files.set(None);
+        self.queue.close();
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) struct WriterThread {
     rescues: BTreeMap<Log, RescueLog>,
     audit_dir: AuditDirectory,
     settings: Settings,
-    running: WriterGuard,
+    guard: WriterGuard,
     pacer: Arc<Mutex<Pacer>>,
 }
 
@@ -64,8 +64,9 @@ impl WriterThread {
         // Only changes are paced. Go by the file that a record is in, because `Record::log` would
         // mistake a decoded logout for a change.
         let mut pacer = Pacer::new(&settings);
-        let mut count = |log, record: &Record| {
+        let mut add_to_pacer = |log, record: &Record| {
             if log == Log::Changes {
+                // A loaded record is not new, so it does not use up its caller's pace.
                 pacer.add(record, false);
             }
         };
@@ -74,19 +75,21 @@ impl WriterThread {
         let last_indexes = <[Cell<u64>; 3]>::default();
         let mut open_log = |log: Log| {
             audit_dir.open(log, &mut |record| {
-                count(log, record);
+                add_to_pacer(log, record);
                 log.select(&last_indexes).update(|last| last.max(record.index));
             })
         };
         let writers = [open_log(Log::Changes)?, open_log(Log::Reads)?, open_log(Log::Calls)?];
 
+        // Only a log that has been full has a rescue log. The thread keeps its writer, and readers
+        // share its chain.
         let mut rescues = BTreeMap::new();
         let rescued = <[OnceLock<_>; 3]>::default();
         for log in Log::ALL {
             if audit_dir.has_rescued(log)? {
                 let max_bytes = size_limit(log, &settings);
-                let rescue =
-                    RescueLog::open(&audit_dir, log, max_bytes, &mut |record| count(log, record))?;
+                let mut visit = |record: &Record| add_to_pacer(log, record);
+                let rescue = RescueLog::open(&audit_dir, log, max_bytes, &mut visit)?;
                 log.select(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
                 rescues.insert(log, rescue);
             }
@@ -95,7 +98,7 @@ impl WriterThread {
         let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
         let source = Source {
             chains: chains.clone(),
-            waiting: Arc::clone(&guard.waiting),
+            queue: Arc::clone(&guard.queue),
             dir: Arc::clone(&audit_dir.location.dir),
             has_names: settings.sinks_get_names,
             started_at: Instant::now(),
@@ -105,16 +108,16 @@ impl WriterThread {
         });
         let sinks = sinks.map_err(io_error("starting the sinks of"))?;
 
-        guard.waiting.begin(last_indexes.map(Cell::into_inner));
+        // Admit the calls that were queued during the load, and then unblock the readers.
+        guard.queue.begin(last_indexes.map(Cell::into_inner));
         let pacer = Arc::new(Mutex::new(pacer));
-        guard.opened.set(Some(Files { chains, rescued, sinks, pacer: Arc::clone(&pacer) }));
-        Ok(Self { writers, rescues, audit_dir, settings, running: guard, pacer })
+        guard.files.set(Some(Files { chains, rescued, sinks, pacer: Arc::clone(&pacer) }));
+        Ok(Self { writers, rescues, audit_dir, settings, guard, pacer })
     }
 
     pub(super) fn run(mut self) {
         loop {
-            let Round { records, flushes, is_ending } =
-                self.running.waiting.next_round(EXPIRE_EVERY);
+            let Round { records, flushes, is_ending } = self.guard.queue.next_round(EXPIRE_EVERY);
             for record in &records {
                 self.pacer.lock().add(record, true);
             }
@@ -136,7 +139,7 @@ impl WriterThread {
     fn expire(&mut self, log: Log) {
         let keep_secs = self.settings.keep_secs;
         let bytes = size_limit(log, &self.settings);
-        let now_secs = self.running.waiting.trusted_secs.load(Ordering::Relaxed);
+        let now_secs = self.guard.queue.trusted_secs.load(Ordering::Relaxed);
         let oldest_secs = now_secs.saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
         self.pacer.lock().expire(oldest_secs);
         self.drop_records(log, log.select(&self.writers).older_than(oldest_secs), || {
@@ -167,7 +170,7 @@ impl WriterThread {
                 entry.insert(opened.map_err(io::Error::other)?)
             }
         };
-        if let Some(files) = self.running.opened.get() {
+        if let Some(files) = self.guard.files.get() {
             log.select(&files.rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
         }
         if !surplus.is_empty() {

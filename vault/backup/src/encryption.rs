@@ -159,7 +159,8 @@ impl Key {
         }
     }
 
-    /// Returns a reader that decrypts the file.
+    /// Returns a reader that decrypts the file. Only the header is checked here, so damage to the
+    /// rest shows up as an error of the reader.
     pub fn open<R: Read>(self, file: R) -> Result<impl Read, UnlockError> {
         // Limit the header, which is read into memory, but not the encrypted data after it.
         let remaining = Rc::new(Cell::new(START_BYTES_MAX));
@@ -180,6 +181,7 @@ impl Key {
             })),
             Self::Passphrase(passphrase) => {
                 let mut identity = age::scrypt::Identity::new(passphrase);
+                // The file chooses the work factor, and so how much time and memory this takes.
                 identity.set_max_work_factor(WORK_FACTOR_MAX);
                 decryptor.decrypt(iter::once::<&dyn Identity>(&identity))
             }

@@ -140,10 +140,7 @@ impl<W: Write> Writer<W> {
 
     /// Writes the end part and returns the underlying writer.
     pub fn finish(mut self) -> io::Result<W> {
-        let mut end = Vec::with_capacity(END_BYTES);
-        end.extend_from_slice(&self.records.to_le_bytes());
-        end.extend_from_slice(&self.bytes.to_le_bytes());
-        end.extend_from_slice(self.digest.clone().finish().as_ref());
+        let end = encode_end(self.records, self.bytes, self.digest.clone());
         self.write_part(END, &end)?;
         Ok(self.out)
     }
@@ -160,6 +157,15 @@ impl<W: Write> Writer<W> {
         self.bytes += as_u64(bytes.len());
         self.out.write_all(bytes)
     }
+}
+
+/// Encodes the end part, given the number of records, and the size and digest of all earlier data.
+fn encode_end(records: u64, size: u64, digest: Context) -> Vec<u8> {
+    let mut end = Vec::with_capacity(END_BYTES);
+    end.extend_from_slice(&records.to_le_bytes());
+    end.extend_from_slice(&size.to_le_bytes());
+    end.extend_from_slice(digest.finish().as_ref());
+    end
 }
 
 /// A reader that consumes a backup's parts in order.
@@ -211,13 +217,7 @@ impl<R: Read> Reader<R> {
                 Ok(Some(bytes))
             }
             END => {
-                // The end part holds the number of records and the size of all that precedes it, in
-                // eight bytes each, followed by the digest of those preceding bytes.
-                let is_valid = bytes.len() == END_BYTES
-                    && u64::from_le_bytes(array(&bytes, 0)) == self.records
-                    && u64::from_le_bytes(array(&bytes, 8)) == offset
-                    && bytes[16..] == *digest.finish().as_ref();
-                if !is_valid {
+                if *bytes != encode_end(self.records, offset, digest) {
                     let reason = "the end marker does not match the preceding data";
                     return Err(FormatError::Content { offset, reason });
                 }

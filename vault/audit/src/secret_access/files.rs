@@ -48,7 +48,7 @@ impl Files {
 
         let mut number = 0;
         let mut chain = CHAIN_START.to_owned();
-        // Read the previous file too, because the newest may have no complete line yet.
+        // Read the previous file (age 1) first, because the newest may have no complete line yet.
         for age in [1, 0] {
             let Ok(file) = File::open(path(directory, age)) else { continue };
             // Ignore a line that was truncated by a crash, and continue the chain from the last
@@ -67,12 +67,11 @@ impl Files {
             bytes += u64::from(file.write_all(b"\n").is_ok());
         }
 
-        let directory = directory.to_owned();
-        Ok(Self { directory, file, bytes, number, chain, lost: 0 })
+        Ok(Self { directory: directory.to_owned(), file, bytes, number, chain, lost: 0 })
     }
 
-    /// Numbers the records and writes them. Records that cannot be written are counted, and the
-    /// loss is logged.
+    /// Numbers and writes records, each given as its time, details and number of opens. Returns
+    /// the written entries. If the write fails, it logs the loss and returns no entries.
     pub(super) fn write(
         &mut self,
         records: impl Iterator<Item = (Timestamp, OpenDetails, u64)>,
@@ -98,7 +97,10 @@ impl Files {
             self.number = previous_number;
             self.chain = previous_chain;
             self.lost += saturate::<u64>(numbered.len());
-            tracing::error!(%error, lost = self.lost, "cannot write the log of secret opens; records are being lost");
+            tracing::error!(
+                %error, lost = self.lost,
+                "cannot write the log of secret opens; records are being lost"
+            );
             return Vec::new();
         }
         numbered
@@ -196,7 +198,7 @@ pub(super) fn parse_line(line: &[u8]) -> Option<(OpenLogEntry, String)> {
 }
 
 /// Checks the chain from the oldest file to the newest. Returns the first and last record numbers,
-/// which are 0 if the log is empty.
+/// which are 0 if the log is empty. Fails as soon as `should_continue` returns false.
 pub(super) fn verify(
     directory: &Path,
     should_continue: &dyn Fn() -> bool,
@@ -204,7 +206,7 @@ pub(super) fn verify(
     let mut first = 0;
     let mut last = 0_u64;
     // The oldest line cannot be checked, because its predecessor has been deleted.
-    let mut previous: Option<String> = None;
+    let mut previous_chain: Option<String> = None;
 
     for age in (0..FILES_KEPT).rev() {
         let path = path(directory, age);
@@ -222,7 +224,8 @@ pub(super) fn verify(
                 continue;
             };
 
-            let is_chained = previous.is_none_or(|digest| encode_line(&record, &digest).1 == chain);
+            let expected = previous_chain.map(|digest| encode_line(&record, &digest));
+            let is_chained = expected.is_none_or(|(_, expected_chain)| expected_chain == chain);
             let is_next = last == 0 || last.checked_add(1) == Some(record.number);
             if !is_chained || !is_next {
                 let problem =
@@ -234,7 +237,7 @@ pub(super) fn verify(
                 first = record.number;
             }
             last = record.number;
-            previous = Some(chain);
+            previous_chain = Some(chain);
         }
     }
 

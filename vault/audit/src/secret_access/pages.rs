@@ -64,8 +64,10 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     };
     let Some(log_file) = log_file.filter(|_| !page.is_at_end()) else { return Ok(page) };
 
-    // A client that is following the log needs only the last lines.
-    let tail_bytes = (log_file.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
+    // A client that is following the log needs only the last lines. `END_BYTES` is more than any
+    // line takes, so this tail contains all of them.
+    let lines_left = (log_file.last.number + 1).saturating_sub(page.next);
+    let tail_bytes = lines_left.saturating_mul(END_BYTES);
     let start = if span.is_backwards { 0 } else { log_file.bytes.saturating_sub(tail_bytes) };
     let text = read_text(&log_file.file, start, log_file.bytes)?;
 

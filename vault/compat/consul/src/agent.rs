@@ -78,7 +78,8 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             client.update_check(v1::UpdateCheckRequest { id: id.to_owned(), status }).await?;
         }
         ["check", verb @ ("register" | "deregister"), ..] => {
-            // Separate checks are refused, but the instance must not pass without its check.
+            // Checks cannot be registered on their own. Before refusing one, mark its instance as
+            // critical, so that it does not look healthy without the check.
             if verb == "register"
                 && request.require(&Method::PUT).is_ok()
                 && let Some(id) = definition::checked_service(&request.body)
@@ -110,12 +111,14 @@ async fn mark_unchecked(
     let Some(mut instance) = instances.into_iter().find(|instance| instance.id == id) else {
         return Ok(());
     };
+    // Add the check only once, however often the client retries.
     let check_id = format!("refused:{id}");
     if instance.checks.iter().any(|check| check.id == check_id) {
         return Ok(());
     }
 
-    // The client does not know about this TTL check, so it never makes it pass.
+    // The client does not know about this TTL check, so it never makes it pass. The check starts
+    // out critical and stays so, whatever its period.
     instance.checks.push(InstanceCheck {
         id: check_id,
         name: "A separate check was refused: register checks with their service".to_owned(),

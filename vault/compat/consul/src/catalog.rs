@@ -22,7 +22,9 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
     request.require(&Method::GET)?;
     let unfiltered_query = request.read_call(CatalogRequest { blocking: request.blocking()? });
 
-    match *path.splitn(3, '/').collect::<Vec<_>>() {
+    // The last segment is a name, which keeps any further slashes.
+    let segments: Vec<_> = path.splitn(3, '/').collect();
+    match segments[..] {
         ["catalog", "datacenters"] => Ok(response::json(&[DATACENTER])),
         ["catalog", "services"] => {
             let catalog = client(&request).services(unfiltered_query).await?.into_inner();

@@ -71,6 +71,7 @@ pub fn respond(
     let mut builder = MessageBuilder::from_target(StaticCompressor::new(&mut buffer)).ok()?;
     builder.set_push_limit(max_response_len(transport, edns.as_ref()));
 
+    // The response is authoritative only if the query was looked up in this zone.
     let header = builder.header_mut();
     header.set_id(message.header().id());
     header.set_qr(true);
@@ -113,7 +114,7 @@ fn parse(message: &Message<[u8]>) -> Result<Query<'_>, OptRcode> {
 
 /// Returns the records that answer a query. Anything outside the `consul` zone is refused.
 fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, OptRcode> {
-    let kind = query.qtype();
+    let query_type = query.qtype();
     let raw_labels = query.qname().iter().filter(|label| !label.is_root());
     let lowercase: Vec<_> = raw_labels
         .map(|label| String::from_utf8_lossy(label.as_slice()).to_ascii_lowercase())
@@ -121,25 +122,25 @@ fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, Opt
     let labels: Vec<_> = lowercase.iter().map(String::as_str).collect();
 
     let [subdomain @ .., "consul"] = labels.as_slice() else { return Err(OptRcode::REFUSED) };
-    let is_zone_transfer = [Rtype::AXFR, Rtype::IXFR].contains(&kind);
+    let is_zone_transfer = [Rtype::AXFR, Rtype::IXFR].contains(&query_type);
     if query.qclass() != Class::IN || is_zone_transfer {
         return Err(OptRcode::REFUSED);
     }
 
     // An address answers only a query for its own family, or for any type.
-    let address = |ip: IpAddr| {
+    let address_record = |ip: IpAddr| {
         let record_type = if ip.is_ipv4() { Rtype::A } else { Rtype::AAAA };
-        [record_type, Rtype::ANY].contains(&kind).then_some(Record::Address(ip))
+        [record_type, Rtype::ANY].contains(&query_type).then_some(Record::Address(ip))
     };
     Ok(match zone::find(subdomain, catalog).ok_or(OptRcode::NXDOMAIN)? {
-        Entry::Apex if kind == Rtype::SOA => vec![Record::Soa],
+        Entry::Apex if query_type == Rtype::SOA => vec![Record::Soa],
         Entry::Apex | Entry::Branch => Vec::new(),
-        Entry::Host(ip) => address(ip).into_iter().collect(),
-        Entry::Service(addresses) if kind == Rtype::SRV => {
+        Entry::Host(ip) => address_record(ip).into_iter().collect(),
+        Entry::Service(addresses) if query_type == Rtype::SRV => {
             addresses.into_iter().map(Record::Service).collect()
         }
         Entry::Service(addresses) => {
-            addresses.iter().map(SocketAddr::ip).filter_map(address).collect()
+            addresses.iter().map(SocketAddr::ip).filter_map(address_record).collect()
         }
     })
 }
@@ -154,7 +155,8 @@ fn max_response_len(transport: Transport, edns: Option<&OptRecord<&[u8]>>) -> us
     total.saturating_sub(edns.map_or(0, |_| OPT_BYTES))
 }
 
-/// Writes the question and as many records as fit.
+/// Writes the question and as many records as fit. If an answer does not fit, it sets the
+/// truncation flag, which tells the client to retry over TCP.
 fn write_sections<'a>(
     builder: MessageBuilder<Buffer<'a>>,
     query: &Query<'_>,
@@ -171,7 +173,8 @@ fn write_sections<'a>(
         }
     }
 
-    // The SOA record tells resolvers how long to cache a negative answer (RFC 2308).
+    // The SOA record tells resolvers how long to cache a negative answer (RFC 2308). A refused or
+    // malformed query is not answered authoritatively, and gets none.
     let mut authority = answer.authority();
     if records.is_empty() && authority.header().aa() {
         push(&mut authority, &name("consul"), Record::Soa)?;

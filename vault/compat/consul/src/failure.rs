@@ -41,7 +41,7 @@ impl Failure {
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let text = status.message();
-        let code = match status.code() {
+        let http_status = match status.code() {
             // This node is no longer a serving manager.
             _ if ErrorReason::of(&status).is_some_and(ErrorReason::is_wrong_role) => {
                 StatusCode::SERVICE_UNAVAILABLE
@@ -64,6 +64,6 @@ impl From<Status> for Failure {
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(code, text)
+        Self::new(http_status, text)
     }
 }

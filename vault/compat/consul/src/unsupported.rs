@@ -71,6 +71,7 @@ pub(crate) fn refuse_options(request: &ApiRequest, headers: &HeaderMap) -> Resul
         }
     }
 
+    // Consul also reports an unknown datacenter with status 500.
     let mut datacenters = request.params("dc").chain(request.params("datacenter"));
     if datacenters.any(|name| !name.is_empty() && name != DATACENTER) {
         let message = format!("No path to datacenter: the only one is {DATACENTER}");

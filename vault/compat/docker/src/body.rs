@@ -57,11 +57,11 @@ pub(crate) fn parse_json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError>
     }
 
     if let Some(header) = head.headers.get(CONTENT_TYPE) {
-        let kind = header.to_str().unwrap_or("?");
-        let media_type = kind.split(';').next().unwrap_or_default().trim();
+        let content_type = header.to_str().unwrap_or("?");
+        let media_type = content_type.split(';').next().unwrap_or_default().trim();
         if !media_type.eq_ignore_ascii_case("application/json") {
             return Err(HttpError::bad_request(format!(
-                "unsupported Content-Type header ({kind}): must be 'application/json'"
+                "unsupported Content-Type header ({content_type}): must be 'application/json'"
             )));
         }
     }
@@ -70,8 +70,8 @@ pub(crate) fn parse_json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError>
         return Err(HttpError::bad_request(format!("invalid JSON: more than {VALUES_MAX} values")));
     }
 
-    // Parser errors give a position but never quote the input, so they are safe to return. Only
-    // the text identifies trailing data, for which Docker has a message of its own.
+    // Parser errors give a position but never quote the input, so they are safe to return. Docker
+    // has a message of its own for trailing data, which `serde_json` reveals only in its text.
     serde_json::from_slice(bytes).map_err(|error| match error.to_string() {
         text if text.starts_with("trailing characters") => {
             HttpError::bad_request("unexpected content after JSON")

@@ -81,6 +81,7 @@ pub(crate) async fn store(
             value: auth_json,
             ..Default::default()
         };
+        // A redeploy usually sends the same credentials, which must not add a version.
         let request = v1::RotateSecretsRequest {
             versions: vec![version],
             only_changed: true,
@@ -89,6 +90,7 @@ pub(crate) async fn store(
         rpc(calls::secrets(&backend.calls).rotate(request)).await?;
         existing.id
     } else {
+        // The label is how `find_secret` recognizes the secret as this service's.
         let spec = v1::SecretSpec {
             name: name.clone(),
             labels: [(REGISTRY_AUTH_OF.to_owned(), service.to_owned())].into(),

@@ -64,16 +64,18 @@ impl Engine {
         B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
     {
         let mut sender = connect(&self.socket).await?;
-        let on_upgrade =
+        let client_upgrade =
             request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
         let mut response =
             sender.send_request(request).await.map_err(|error| engine_error(&error))?;
 
-        let client = match on_upgrade {
-            Some(client) if response.status() == StatusCode::SWITCHING_PROTOCOLS => client,
-            _ => return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
+        let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let Some(client) = client_upgrade.filter(|_| is_switching) else {
+            return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()));
         };
 
+        // The client's connection is upgraded only after it gets the response, so the relay must
+        // wait in a separate task.
         let engine = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             // There is nothing to relay if either side has disconnected.

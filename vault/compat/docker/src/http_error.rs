@@ -95,8 +95,8 @@ impl HttpError {
     /// Formats a manager's error as Docker does, because scripts match on the text.
     fn from_manager_status(status: &Status) -> Self {
         let mut message = status.message().to_owned();
-        for (ours, swarms) in PHRASES {
-            message = message.replace(ours, swarms);
+        for (phrase, swarm_phrase) in PHRASES {
+            message = message.replace(phrase, swarm_phrase);
         }
 
         // Swarm has no specific code for a missing leader.
@@ -108,12 +108,13 @@ impl HttpError {
         };
 
         // Go spells two of the names differently.
-        let name = match grpc_code {
+        let grpc_name = match grpc_code {
             Code::Ok => "OK".to_owned(),
             Code::Cancelled => "Canceled".to_owned(),
             other => format!("{other:?}"),
         };
-        let code = match grpc_code {
+
+        let http_status = match grpc_code {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
                 StatusCode::BAD_REQUEST
             }
@@ -125,7 +126,7 @@ impl HttpError {
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(code, format!("rpc error: code = {name}{DESC}{message}"))
+        Self::new(http_status, format!("rpc error: code = {grpc_name}{DESC}{message}"))
     }
 }
 

@@ -132,8 +132,8 @@ async fn swarm_info(backend: &Backend) -> Value {
     let local = status.managers.iter().find(|manager| manager.node_id == status.node_id);
     let host = local.and_then(|local| local.addr.rsplit_once(':')).map_or("", |(host, _)| host);
     info["NodeAddr"] = host.into();
-    let managers = status.managers.iter();
-    info["RemoteManagers"] = managers
+    let remote_managers = status.managers.iter();
+    info["RemoteManagers"] = remote_managers
         .map(|manager| json!({ "NodeID": manager.node_id, "Addr": manager.addr }))
         .collect();
 
@@ -143,6 +143,7 @@ async fn swarm_info(backend: &Backend) -> Value {
             let managers = listing.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);
             let manager_count = managers.count();
             info["Managers"] = manager_count.into();
+            // Two managers tolerate no failure, because a quorum needs both.
             if manager_count == 2 {
                 info["Warnings"] = json!([TWO_MANAGERS]);
             }

@@ -98,8 +98,8 @@ pub async fn serve(
     let service = service_fn(move |request: Request<_>| {
         let backend = backend.clone();
         let flushes = flushes.clone();
-        // Only a GET request activates a pending unlock key. A HEAD response has no body, so the
-        // client would not receive the key.
+        // A pending unlock key is activated once the response that contains it has been flushed.
+        // That applies only to GET: a HEAD response has no body, so the client would miss the key.
         let is_get = request.method() == Method::GET;
         async move {
             let response = route::handle(&backend, request).await;

@@ -86,6 +86,7 @@ async fn follow(backend: &Backend, source: Source, query: &Query, version: u32) 
         lines if let Ok(count) = lines.parse() => Some(count),
         _ => return Err(HttpError::bad_request("invalid tail: expected a number or 'all'")),
     };
+    // The request covers the whole service. `LogOptions::frame` drops the lines of other tasks.
     let request = v1::LogsRequest {
         reference: source.service.clone(),
         follow: query.flag("follow"),
@@ -136,7 +137,8 @@ impl LogOptions {
         if self.details {
             let node = self.nodes.get(&line.node_hostname).map_or("", String::as_str);
             let details = format!(
-                "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={} ",
+                "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},\
+                 com.docker.swarm.task.id={} ",
                 line.task_id
             );
             text.extend_from_slice(details.as_bytes());

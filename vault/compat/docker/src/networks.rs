@@ -65,6 +65,8 @@ pub(crate) async fn handle(
             if is_for_swarm {
                 return create(backend, fields, is_in_stack).await;
             }
+
+            // The body has been consumed, so rebuild the request for the engine.
             forward(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
         }
         // There is nothing to delete, because a stack's network disappears along with its services.
@@ -122,6 +124,7 @@ async fn fetch_all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpE
         for Attachment { network: name, .. } in service.spec.task.networks() {
             let network = networks.entry(name.clone()).or_default();
             network.used_by = Some(service.spec.name.to_string());
+            // A stack's own networks are named after it, unlike the external ones that it uses.
             if let Some(stack) = stack
                 && name.starts_with(&format!("{stack}_"))
             {
@@ -151,8 +154,9 @@ async fn fetch_all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpE
     }
 }
 
-/// Returns the network's name, rejecting any options that a bridge cannot honor.
-fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
+/// Validates a request to create a swarm network, and returns the network's name. Options that a
+/// bridge cannot honor are rejected.
+fn parse_create_request(fields: JsonObject<'_>) -> Result<String, HttpError> {
     fields.reject_unknown_fields(&[
         "Name",
         "CheckDuplicate",
@@ -173,6 +177,7 @@ fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
     // `encrypted` is safe to accept, because traffic never leaves the node.
     fields.object("Options")?.reject_unknown_fields(&["encrypted"])?;
 
+    // Accept an `IPAM` section only if it asks for nothing but the default driver.
     let ipam = fields.object("IPAM")?;
     let is_default_ipam = ipam.reject_unknown_fields(&["Driver"]).is_ok()
         && ["", "default"].contains(&ipam.text("Driver")?.as_str());
@@ -187,7 +192,7 @@ fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
 /// Creates a swarm network. A stack's network needs no placeholder config, because its services are
 /// created right afterward.
 async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) -> HttpResult {
-    let name = parse_name(fields)?;
+    let name = parse_create_request(fields)?;
     if !is_in_stack {
         if fetch_all(backend).await?.contains_key(&name) {
             let text = format!("network with name {name} already exists");
@@ -240,6 +245,8 @@ fn matches_filters(filters: &KeyValueFilters, name: &str, network: &Network) -> 
 /// Lists the swarm networks and, unless the client asks for a stack's, the engine's own.
 async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> HttpResult {
     let filters = query.parse_filters(FILTERS)?;
+    // Clients select a stack's networks with a filter on its label. That list does not use the
+    // engine, so an error from the swarm must not be ignored.
     let is_for_stack = query.text("filters").contains(STACK);
     let networks =
         if is_for_stack { fetch_all(backend).await? } else { list_best_effort(backend).await? };

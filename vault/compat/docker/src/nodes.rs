@@ -84,8 +84,9 @@ pub(crate) async fn update(
     query: &Query,
     body: &Value,
 ) -> HttpResult {
-    let expected = query.version("node")?;
+    let expected_version = query.version("node")?;
     let fields = JsonObject::from_value(body)?;
+    // This check comes first, so that a name gets a more helpful error than an unknown field.
     if !fields.text("Name")?.is_empty() {
         return Err(HttpError::unsupported("the Name of a node (use a label)"));
     }
@@ -99,11 +100,11 @@ pub(crate) async fn update(
     let request = v1::UpdateNodeRequest {
         force: false,
         reference: node.id.clone(),
-        role: Some(role.into()).filter(|role| *role != node.role),
+        role: Some(role.into()).filter(|desired| *desired != node.role),
         availability: Some(availability.into()).filter(|desired| *desired != node.availability),
         label_rm: removed_keys(&node.labels, &labels),
         label_add: changed_entries(&node.labels, labels),
-        expected: Some(expected),
+        expected: Some(expected_version),
     };
 
     // A role change waits for Raft, which may take longer than an ordinary call.

@@ -48,6 +48,7 @@ impl Query {
     }
 
     /// Parses filters in the form `{"name":{"a":true}}`, or `{"name":["a"]}` from older clients.
+    /// Returns one pair of a name and a value for each value that is not set to `false`.
     pub(crate) fn filters(&self) -> Result<Vec<(String, String)>, HttpError> {
         let text = self.text("filters");
         if text.is_empty() {
@@ -58,14 +59,14 @@ impl Query {
         let Ok(Value::Object(object)) = serde_json::from_str(text) else { return Err(invalid()) };
 
         let mut filters = Vec::new();
-        for (name, values) in object {
-            let values: Vec<String> = match values {
-                Value::Object(values) => {
-                    let enabled = values.into_iter().filter(|(_, is_set)| *is_set != false);
+        for (name, json) in object {
+            let values: Vec<String> = match json {
+                Value::Object(flags) => {
+                    let enabled = flags.into_iter().filter(|(_, is_set)| *is_set != false);
                     enabled.map(|(value, _)| value).collect()
                 }
-                Value::Array(values) => {
-                    let texts = values.iter().map(|value| value.as_str().map(str::to_owned));
+                Value::Array(items) => {
+                    let texts = items.iter().map(|value| value.as_str().map(str::to_owned));
                     texts.collect::<Option<_>>().ok_or_else(invalid)?
                 }
                 _ => return Err(invalid()),

@@ -29,8 +29,9 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
     }
 
     // Clients send one check or a list, and may include empty ones.
-    let mut checks: Vec<Map<String, Value>> = Vec::from_iter(fields.take("Check")?);
-    checks.append(&mut fields.take("Checks")?.unwrap_or_default());
+    let single_check: Option<Map<String, Value>> = fields.take("Check")?;
+    let more_checks: Vec<Map<String, Value>> = fields.take("Checks")?.unwrap_or_default();
+    let mut checks: Vec<_> = single_check.into_iter().chain(more_checks).collect();
     checks.retain(|check| !check.values().all(is_unset));
 
     // As in Consul, the default IDs are numbered only if there are several checks.
