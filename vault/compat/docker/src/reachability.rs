@@ -27,6 +27,8 @@ pub(crate) fn add_warnings(
         for network in networks_of(task) {
             let services = reachable.entry(network).or_default();
             let nodes = services.entry(task.service_name.clone()).or_default();
+            // A task on an engine cannot be reached. Its service still gets an entry, so that the
+            // other tasks are warned about it.
             if !engines.contains(&task.node_id) {
                 nodes.insert(task.node_id.clone());
             }
@@ -34,12 +36,13 @@ pub(crate) fn add_warnings(
     }
 
     // Warn each task about the first service that shares a network with it, but not its node.
+    // A task that already has an error keeps it.
     for task in tasks.iter_mut().filter(|task| task.error.is_empty()) {
         let services = networks_of(task).iter().filter_map(|network| reachable.get(network));
         let unreachable = services
             .flatten()
             .find(|(name, nodes)| **name != task.service_name && !nodes.contains(&task.node_id));
-        let Some((name, _)) = unreachable else { continue };
+        let Some((peer, _)) = unreachable else { continue };
 
         let reason = if engines.contains(&task.node_id) {
             "a Docker Engine that joined as a worker does not support service networks"
@@ -47,7 +50,7 @@ pub(crate) fn add_warnings(
             "it has no task on this node, and networks do not span nodes"
         };
         task.error =
-            format!("cannot reach {name}: {reason}. If they need to communicate, {ACROSS_NODES}");
+            format!("cannot reach {peer}: {reason}. If they need to communicate, {ACROSS_NODES}");
     }
 }
 

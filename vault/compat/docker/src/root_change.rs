@@ -23,19 +23,21 @@ pub(crate) enum RootChange {
 
 impl RootChange {
     /// Determines the requested change. A client requests a rotation by changing `ForceRotate` or
-    /// by supplying its own root CA.
+    /// by supplying its own root CA. Returns `None` if it does neither, and keeps the external CAs.
+    ///
+    /// `changed` holds only the settings that the update changes.
     pub(crate) fn of(
         ca_config: JsonObject<'_>,
-        settings: &v1::ClusterSettings,
+        changed: &v1::ClusterSettings,
         root: &v1::RootStatusResponse,
     ) -> Result<Option<Self>, HttpError> {
         let certificate = ca_config.text("SigningCACert")?;
         let key = ca_config.text("SigningCAKey")?;
-        let is_supplied = !certificate.is_empty() || !key.is_empty();
-        let signer = if is_supplied { &certificate } else { &root.certificate };
-        let external_cas = external_cas(ca_config, signer)?;
+        let supplies_root = !certificate.is_empty() || !key.is_empty();
+        let root_pem = if supplies_root { &certificate } else { &root.certificate };
+        let external_cas = external_cas(ca_config, root_pem)?;
 
-        if !is_supplied && settings.force_rotate.is_none() {
+        if !supplies_root && changed.force_rotate.is_none() {
             if external_cas == root.external {
                 return Ok(None);
             }
@@ -44,12 +46,12 @@ impl RootChange {
 
         // Clients send back the external CAs of the old root CA. Drop them if the cluster will hold
         // the new root CA's key, because they do not apply to that CA.
-        let will_hold_key = !is_supplied || !key.is_empty();
+        let will_hold_key = !supplies_root || !key.is_empty();
         let is_for_old_root = will_hold_key && external_cas == root.external;
         Ok(Some(Self::Rotate(v1::RotateRootRequest {
             certificate,
             key: key.into_bytes(),
-            lifetime_secs: settings.cert_expiry_secs,
+            lifetime_secs: changed.cert_expiry_secs,
             external: if is_for_old_root { Vec::new() } else { external_cas },
             ..v1::RotateRootRequest::default()
         })))

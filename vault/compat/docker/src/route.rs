@@ -67,19 +67,20 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let (version, encoded) = split_version_prefix(&segments)?;
     let decoded: Option<Vec<_>> = encoded.iter().map(|segment| percent_decoded(segment)).collect();
     let path = decoded.ok_or_else(|| HttpError::bad_request("invalid path"))?;
-    let names: Vec<&str> = path.iter().map(String::as_str).collect();
+    let route: Vec<&str> = path.iter().map(String::as_str).collect();
 
-    if names.first().is_some_and(|first| ENGINE_PATHS.contains(first)) {
+    if route.first().is_some_and(|first| ENGINE_PATHS.contains(first)) {
         let engine = backend.engine.as_ref().ok_or_else(HttpError::no_engine)?;
         return engine.forward(request).await;
     }
 
     let query = Query::parse(uri.query().unwrap_or_default())?;
-    // The reservation is held until the request has been handled.
+    // The body's quota stays reserved until the request has been handled.
     let permit = reserve_body(backend, &request)?;
 
+    // The handlers are boxed, so that they do not enlarge the future of every request.
     let method = request.method().clone();
-    match (method.as_str(), names.as_slice()) {
+    match (method.as_str(), route.as_slice()) {
         (_, ["networks", rest @ ..]) => {
             let handler = Box::pin(networks::handle(backend, rest, &query, request));
             response::list_within_quota(backend, handler).await
@@ -90,10 +91,10 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
             "GET" | "HEAD",
             ["services" | "tasks" | "secrets" | "configs" | "nodes"] | ["tasks", _],
         ) => {
-            let handler = Box::pin(route_read(backend, &names, &query, version));
+            let handler = Box::pin(route_read(backend, &route, &query, version));
             response::list_within_quota(backend, handler).await
         }
-        ("GET" | "HEAD", _) => Box::pin(route_read(backend, &names, &query, version)).await,
+        ("GET" | "HEAD", _) => Box::pin(route_read(backend, &route, &query, version)).await,
         _ => run_change(backend, request, path, query, version, permit).await,
     }
 }
@@ -142,7 +143,7 @@ fn not_found() -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, "page not found")
 }
 
-/// Routes read-only requests.
+/// Routes read-only requests. `version` is the minor API version, such as 41 for `v1.41`.
 async fn route_read(backend: &Backend, path: &[&str], query: &Query, version: u32) -> HttpResult {
     match path {
         ["_ping"] => Ok(info::ping(backend).await),
@@ -166,7 +167,8 @@ async fn route_read(backend: &Backend, path: &[&str], query: &Query, version: u3
     }
 }
 
-/// Routes requests that change something. `route` is the method and the path.
+/// Routes requests that change something. `route` is the method and the path, and `version` is the
+/// minor API version. `registry_auth` holds the registry credentials from the headers.
 async fn route_write(
     backend: &Backend,
     route: (&str, &[&str]),
@@ -188,8 +190,8 @@ async fn route_write(
             Box::pin(services::update(backend, service, query, body, registry_auth)).await
         }
         ("DELETE", ["services", service]) => services::remove(backend, service).await,
-        (method, [kind @ ("secrets" | "configs"), rest @ ..]) => {
-            let class = if *kind == "secrets" { Class::Secret } else { Class::Config };
+        (method, [collection @ ("secrets" | "configs"), rest @ ..]) => {
+            let class = if *collection == "secrets" { Class::Secret } else { Class::Config };
             match (method, rest) {
                 ("POST", ["create"]) => secrets::create(backend, class, body, version).await,
                 ("POST", [name, "update"]) => {

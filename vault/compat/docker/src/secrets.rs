@@ -112,7 +112,7 @@ fn write(text: &mut Vec<u8>, class: Class, value: &v1::Secret) {
     serde_json::to_writer(text, &objects::value(value, class == Class::Config)).ok();
 }
 
-/// Parses the spec and value of a new object.
+/// Parses the spec and value of a new secret or config. `version` is the minor API version.
 fn parse_spec(
     class: Class,
     fields: JsonObject<'_>,
@@ -132,7 +132,8 @@ fn parse_spec(
     let driver = fields.object("Driver")?;
     if !driver.text("Name")?.is_empty() {
         return Err(HttpError::bad_request(
-            "Driver is not supported: send the value in Data, and change it with 'coffer secret rotate'",
+            "Driver is not supported: send the value in Data, and change it with \
+             'coffer secret rotate'",
         ));
     }
     driver.reject_unknown_fields(&["Name"])?;

@@ -96,8 +96,8 @@ pub(crate) async fn create(
     registry_auth: Option<Vec<u8>>,
 ) -> HttpResult {
     let mut named_body = body.clone();
-    let has_name = !JsonObject::from_value(body)?.text("Name")?.is_empty();
-    if !has_name {
+    if JsonObject::from_value(body)?.text("Name")?.is_empty() {
+        // The credentials are stored under the service's name.
         if registry_auth.is_some() {
             let message = "a service with registry credentials needs a name";
             return Err(HttpError::bad_request(message));
@@ -105,12 +105,12 @@ pub(crate) async fn create(
         named_body["Name"] = random_service_name((backend.random)()).into();
     }
 
-    let ParsedSpec { mut spec, warnings } =
-        docker::read(JsonObject::from_value(&named_body)?, None)?;
-
+    let fields = JsonObject::from_value(&named_body)?;
+    let ParsedSpec { mut spec, warnings } = docker::read(fields, None)?;
     let name = spec.name.clone();
+
     // Credentials that this request stores are removed again if it fails.
-    let mut registry = None;
+    let mut new_grant = None;
     if let Some(registry_auth) = registry_auth {
         // If the service already exists, this request will fail, so it must not replace that
         // service's credentials.
@@ -118,23 +118,24 @@ pub(crate) async fn create(
             .await
             .is_ok_and(|existing| existing.spec.name.as_str().eq_ignore_ascii_case(name.as_str()));
         if !is_name_taken {
-            registry = Some(credentials::store(backend, name.as_str(), registry_auth).await?);
-            Arc::make_mut(&mut spec.task).set_registry(registry.clone());
+            new_grant = Some(credentials::store(backend, name.as_str(), registry_auth).await?);
+            Arc::make_mut(&mut spec.task).set_registry(new_grant.clone());
         }
     }
 
     let spec = Some(message::encode_spec(&spec));
     let request = v1::CreateServiceRequest { spec, request_id: Vec::new() };
-    let response = Box::pin(rpc(calls::services(&backend.calls).create_service(request))).await;
-    if let (Err(_), Some(registry)) = (&response, registry) {
-        credentials::remove_unused(backend, name.as_str(), &registry).await;
+    let result = Box::pin(rpc(calls::services(&backend.calls).create_service(request))).await;
+    if let (Err(_), Some(grant)) = (&result, new_grant) {
+        credentials::remove_unused(backend, name.as_str(), &grant).await;
     }
 
-    let response = response?;
+    let response = result?;
     created(&json!({ "ID": response.id, "Warnings": warnings_json(warnings) }))
 }
 
-/// Updates a service, or rolls it back if the query says so.
+/// Updates a service, or rolls it back if the query says so. `registry_auth` holds new registry
+/// credentials for its image.
 pub(crate) async fn update(
     backend: &Backend,
     reference: &str,
@@ -145,37 +146,37 @@ pub(crate) async fn update(
     let expected = query.version("service")?;
     let is_rollback = parse_is_rollback(query)?;
 
-    let Service { id: reference, version_index, spec: old_spec, .. } =
-        find(backend, reference).await?;
+    let existing = find(backend, reference).await?;
     if is_rollback {
-        let request = v1::RollbackServiceRequest { reference, expected };
+        let request = v1::RollbackServiceRequest { reference: existing.id, expected };
         rpc(calls::services(&backend.calls).rollback(request)).await?;
         return ok(&json!({ "Warnings": null }));
     }
 
-    let ParsedSpec { mut spec, warnings } =
-        docker::read(JsonObject::from_value(body)?, Some(&old_spec))?;
+    let fields = JsonObject::from_value(body)?;
+    let ParsedSpec { mut spec, warnings } = docker::read(fields, Some(&existing.spec))?;
     let name = spec.name.clone();
 
     // If the service had no credentials before, the new ones are removed again on failure.
-    let mut new_registry = None;
-    // An update that is going to be rejected must not change the credentials.
+    let mut new_grant = None;
+    // An update that is going to be rejected must not change the credentials. That is the case
+    // if it renames the service, or is based on an outdated version.
     if let Some(registry_auth) = registry_auth
-        && name == old_spec.name
-        && expected == version_index
+        && name == existing.spec.name
+        && expected == existing.version_index
     {
-        let registry = credentials::store(backend, name.as_str(), registry_auth).await?;
-        if old_spec.task.registry().is_none() {
-            new_registry = Some(registry.clone());
+        let grant = credentials::store(backend, name.as_str(), registry_auth).await?;
+        if existing.spec.task.registry().is_none() {
+            new_grant = Some(grant.clone());
         }
-        Arc::make_mut(&mut spec.task).set_registry(Some(registry));
+        Arc::make_mut(&mut spec.task).set_registry(Some(grant));
     }
 
     let spec = Some(message::encode_spec(&spec));
-    let request = v1::UpdateServiceRequest { reference, spec, expected };
+    let request = v1::UpdateServiceRequest { reference: existing.id, spec, expected };
     let result = Box::pin(rpc(calls::services(&backend.calls).update_service(request))).await;
-    if let (Err(_), Some(registry)) = (&result, new_registry) {
-        credentials::remove_unused(backend, name.as_str(), &registry).await;
+    if let (Err(_), Some(grant)) = (&result, new_grant) {
+        credentials::remove_unused(backend, name.as_str(), &grant).await;
     }
 
     result?;

@@ -38,6 +38,7 @@ async fn require_no_swarm(backend: &Backend) -> Result<(), HttpError> {
 /// Creates a swarm, and responds with this node's ID.
 pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
     let fields = JsonObject::from_value(body)?;
+    // Forcing a new cluster recovers an existing one, so the node may already be a member.
     if !fields.flag("ForceNewCluster")? {
         require_no_swarm(backend).await?;
     }
@@ -64,8 +65,10 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
 
     let spec = fields.object("Spec")?;
     let settings = swarm_settings::parse(spec)?;
+    // Only an update can use the other fields of `CAConfig`, which choose the root CA.
     if spec.object("CAConfig")?.reject_unknown_fields(&["NodeCertExpiry", "ForceRotate"]).is_err() {
-        let hint = "a new swarm generates its own root CA; replace it afterward with 'docker swarm ca --rotate'";
+        let hint = "a new swarm generates its own root CA; replace it afterward with \
+                    'docker swarm ca --rotate'";
         return Err(refuse(Some("--external-ca"), "ExternalCAs, SigningCACert", hint));
     }
 
@@ -97,9 +100,9 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
         "Availability",
     ])?;
 
-    let remotes = fields.texts("RemoteAddrs")?;
+    // This error remains only if there is no address to try.
     let mut last_error = HttpError::bad_request("at least 1 RemoteAddr is required to join");
-    for remote in remotes {
+    for remote in fields.texts("RemoteAddrs")? {
         let request = v1::JoinRequest {
             remote,
             token: fields.text("JoinToken")?,
@@ -114,9 +117,9 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
             Ok(Ok(response)) if response.get_ref().done => return empty_response(StatusCode::OK),
             // The join has not finished in time, and continues in the background.
             Ok(Ok(_)) | Err(_) => return Err(unavailable(STILL_JOINING)),
-            // Trying the next address would undo the operator's leave.
+            // The operator canceled the join by leaving, which the next attempt would undo.
             Ok(Err(status)) if status.code() == Code::Aborted => return Err(status.into()),
-            Ok(Err(error)) => last_error = join_error(error.into()),
+            Ok(Err(status)) => last_error = join_error(status.into()),
         }
     }
     Err(last_error)
@@ -209,6 +212,7 @@ pub(crate) async fn cluster_json(backend: &Backend) -> Result<Value, HttpError> 
         spec["CAConfig"]["ExternalCAs"] = cas.collect();
     }
 
+    // The manager does not report when the cluster was last updated.
     let created_at = time::rfc3339(swarm.created_at);
     Ok(json!({
         "ID": swarm.cluster_id,
@@ -257,11 +261,12 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     let mut settings =
         swarm_settings::changed_settings(requested, &swarm.settings.unwrap_or_default());
 
-    let root_status = root_certificate::status(backend).await?;
-    let root = RootChange::of(fields.object("CAConfig")?, &settings, &root_status)?;
+    let root = root_certificate::status(backend).await?;
+    let root_change = RootChange::of(fields.object("CAConfig")?, &settings, &root)?;
+
     // The counter is stored separately, once the rotation has begun.
     let force_rotate = settings.force_rotate.take();
-    if matches!(root, Some(RootChange::Rotate(_))) {
+    if matches!(root_change, Some(RootChange::Rotate(_))) {
         // The rotation request already carries the new certificate lifetime.
         settings.cert_expiry_secs = None;
     }
@@ -271,17 +276,15 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         changes.push(Change::Set(settings.into()));
     }
 
-    // Dry-run every change except the first, so that a rejection cannot leave the update half
-    // applied. The first change needs no dry run, because nothing has been applied yet if it is
-    // rejected.
-    let later_changes =
-        if root.is_some() { changes.as_slice() } else { changes.get(1..).unwrap_or_default() };
-    for change in later_changes {
+    // Try the changes first, so that a rejection cannot leave the update half applied. The one that
+    // is applied first needs no dry run. That is the root CA change, if there is one.
+    let skipped = usize::from(root_change.is_none());
+    for change in changes.iter().skip(skipped) {
         change.apply(backend, Mode::DryRun).await?;
     }
 
-    if let Some(root) = root {
-        root.apply(backend).await?;
+    if let Some(root_change) = root_change {
+        root_change.apply(backend).await?;
     }
     if force_rotate.is_some() {
         // Store the new `ForceRotate` counter. The rotation has already begun, so a failure here
@@ -316,25 +319,25 @@ impl Change {
     /// Sends the change to the manager.
     async fn apply(&self, backend: &Backend, mode: Mode) -> Result<(), HttpError> {
         let dry_run = matches!(mode, Mode::DryRun);
-        let mut swarm = calls::cluster(&backend.calls);
+        let mut client = calls::cluster(&backend.calls);
         match self {
             Self::Autolock(is_on) => {
                 let request =
                     v1::UpdateClusterRequest { autolock: Some(*is_on), settings: None, dry_run };
-                rpc(swarm.update(request)).await.map(drop)
+                rpc(client.update(request)).await.map(drop)
             }
             Self::Set(settings) => {
                 let settings = Some(v1::ClusterSettings::clone(settings));
                 let request = v1::UpdateClusterRequest { autolock: None, settings, dry_run };
-                rpc(swarm.update(request)).await.map(drop)
+                rpc(client.update(request)).await.map(drop)
             }
             Self::Token(role) => {
                 let request = v1::RotateTokenRequest { role: (*role).into(), dry_run };
-                rpc(swarm.rotate_token(request)).await.map(drop)
+                rpc(client.rotate_token(request)).await.map(drop)
             }
             Self::UnlockKey => {
                 let request = v1::UnlockKeyRequest { rotate: true, dry_run };
-                rpc(swarm.unlock_key(request)).await.map(drop)
+                rpc(client.unlock_key(request)).await.map(drop)
             }
         }
     }

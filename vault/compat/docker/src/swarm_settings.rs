@@ -59,10 +59,10 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::ClusterSettings, HttpErr
     refuse_fixed(spec)?;
 
     let orchestration = spec.object("Orchestration")?;
-    let authority = spec.object("CAConfig")?;
+    let ca_config = spec.object("CAConfig")?;
     let history_field = "TaskHistoryRetentionLimit";
     orchestration.reject_unknown_fields(&[history_field])?;
-    authority.reject_unknown_fields(&[
+    ca_config.reject_unknown_fields(&[
         "NodeCertExpiry",
         "ForceRotate",
         "ExternalCAs",
@@ -72,8 +72,8 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::ClusterSettings, HttpErr
 
     let labels = if spec.has("Labels") { Some(spec.labels("Labels")?) } else { None };
 
-    // Go clients send 0 for an unset field.
-    let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
+    // Go clients send 0 for an unset field, so 0 counts as unset here and for `ForceRotate`.
+    let expiry_ns = ca_config.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
 
     // The history limit is the exception, because 0 is a valid limit.
     let mut task_history_limit = None;
@@ -85,7 +85,7 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::ClusterSettings, HttpErr
         task_history_limit,
         cert_expiry_secs: expiry_ns.map(|nanos| nanos / SECOND_NS),
         labels: labels.map(|labels| v1::Labels { labels }),
-        force_rotate: authority.number("ForceRotate")?.filter(|count| *count != 0),
+        force_rotate: ca_config.number("ForceRotate")?.filter(|count| *count != 0),
         ..Default::default()
     })
 }
@@ -143,14 +143,16 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
             return Err(refuse(flag, &format!("{section}.{field}"), SET_AUTOMATICALLY));
         }
     }
-    let fixed: Vec<_> = FIXED.iter().map(|(_, field, ..)| *field).collect();
-    spec.object("Raft")?.reject_unknown_fields(&fixed)?;
-    spec.object("Dispatcher")?.reject_unknown_fields(&fixed)?;
+
+    // These two sections have no supported fields apart from the fixed ones.
+    let fixed_fields: Vec<_> = FIXED.iter().map(|(_, field, ..)| *field).collect();
+    spec.object("Raft")?.reject_unknown_fields(&fixed_fields)?;
+    spec.object("Dispatcher")?.reject_unknown_fields(&fixed_fields)?;
 
     spec.object("EncryptionConfig")?.reject_unknown_fields(&["AutoLockManagers"])?;
-    // `LogDriver` is the only field that Docker defines here.
-    let defaults = spec.object("TaskDefaults")?.reject_unknown_fields(&[]);
-    defaults.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "set it on each service instead"))
+    // Docker defines only `LogDriver` in `TaskDefaults`, so the error can name it.
+    let result = spec.object("TaskDefaults")?.reject_unknown_fields(&[]);
+    result.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "set it on each service instead"))
 }
 
 /// Rejects overlay network options in `init` and `join` requests.

@@ -43,8 +43,8 @@ const STATES: &[&str] = &[
 /// fetched again when its tasks are sent.
 const TEMPLATE_BYTES_KEPT: u64 = 4 << 20;
 
-/// Returns all tasks, including unschedulable ones, and a summary of each service. `filters`
-/// supplies the label filters.
+/// Returns all tasks, including unschedulable ones, and a summary of each service. The tasks are
+/// not filtered: `filters` only determines `matches_labels` in each summary.
 async fn fetch_all(
     backend: &Backend,
     filters: &KeyValueFilters,
@@ -55,24 +55,24 @@ async fn fetch_all(
     let mut services = services::stream_all(backend).await?;
     let mut summaries = ServiceSummaries::new();
     let mut networks = BTreeMap::new();
-    let mut bytes = 0_u64;
+    let mut spec_bytes = 0_u64;
     while let Some(service) = services.try_next().await? {
         tasks.extend(placeholder_tasks(&service, &tasks));
 
         let Service { id, spec, job, .. } = service;
-        let names: Vec<_> =
+        let network_names: Vec<_> =
             spec.task.networks().iter().map(|attachment| attachment.network.clone()).collect();
-        if !names.is_empty() {
-            networks.insert(id.clone(), names);
+        if !network_names.is_empty() {
+            networks.insert(id.clone(), network_names);
         }
 
         // Only the first specs are cached, which bounds the memory of a request.
-        bytes = bytes.saturating_add(spec.memory_bytes());
+        spec_bytes = spec_bytes.saturating_add(spec.memory_bytes());
         let summary = ServiceSummary {
             matches_labels: filters.matches_labels("label", spec.labels.as_map()),
             has_tty: spec.task.has_tty(),
             iteration: job.map(|job| job.iteration),
-            spec: (bytes <= TEMPLATE_BYTES_KEPT).then_some(spec),
+            spec: (spec_bytes <= TEMPLATE_BYTES_KEPT).then_some(spec),
         };
         summaries.insert(id, summary);
     }
@@ -92,6 +92,7 @@ const SLOT_DIGITS: usize = 7;
 /// tasks without a node, and clients read the reason from them.
 fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     let spec = &service.spec;
+    // An empty `blocker` means that some node can accept a task. A global service has no replicas.
     if service.blocker.is_empty() || spec.is_global() {
         return Vec::new();
     }
@@ -101,18 +102,20 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     service_tasks.sort_by_key(|task| task.created_at);
 
     let mut used_slots = BTreeSet::new();
-    let mut newest = BTreeMap::new();
+    let mut latest_by_slot = BTreeMap::new();
     for task in service_tasks {
-        newest.insert(task.slot, task);
-        // States are ordered, and those after `Complete` mean that the task is meant to stop.
+        latest_by_slot.insert(task.slot, task);
+
+        // An outdated task keeps its slot, unless it belongs to an earlier run of a job.
         let is_current_run = !spec.is_job() || !task.is_outdated;
+        // States are ordered, and those after `Complete` mean that the task is meant to stop.
         if is_current_run && task.desired_state() <= v1::TaskState::Complete {
             used_slots.insert(task.slot);
         }
     }
 
     // A slot needs no new task if its latest task has finished and will not be restarted.
-    for (slot, task) in newest {
+    for (slot, task) in latest_by_slot {
         let Some(state) = TaskState::from_number(task.state) else { continue };
         if !task.is_outdated && spec.restart.condition.is_final_state(state) {
             used_slots.insert(slot);
@@ -215,18 +218,21 @@ impl TaskFormatter {
             "ServiceID": task.service_id,
         });
 
-        let job = self.services.get(&task.service_id).and_then(|service| service.iteration);
+        // Only a job has an iteration.
+        let iteration = self.services.get(&task.service_id).and_then(|service| service.iteration);
         // Swarm numbers a job's slots from 0 rather than 1, and Docker's client waits for each of
         // those slots.
-        let slot = if job.is_some() { task.slot.saturating_sub(1) } else { task.slot };
+        let slot = if iteration.is_some() { task.slot.saturating_sub(1) } else { task.slot };
         // Swarm omits a slot of 0, which is also what a global service's tasks have.
         if slot != 0 {
             object["Slot"] = slot.into();
         }
-        if let Some(job) = job
+
+        // An outdated task is not part of the current iteration.
+        if let Some(iteration) = iteration
             && !task.is_outdated
         {
-            object["JobIteration"] = json!({ "Index": job });
+            object["JobIteration"] = json!({ "Index": iteration });
         }
 
         object["NodeID"] = task.node_id.as_str().into();

@@ -54,6 +54,7 @@ pub(crate) async fn serve(mut request: ApiRequest, path: &str) -> Result<Respons
             "managing other tokens or their accessors",
             "use lookup-self, renew-self, revoke-self or revoke, or `coffer access suspend`",
         )),
+        // The mount's name is ignored, and may have several segments.
         ["auth", _, .., "login"] => log_in(request).await,
         ["auth", _, .., "login" | "oidc", _] => Err(Failure::unsupported(
             "password or browser logins through Vault's API",
@@ -77,6 +78,8 @@ async fn list_methods(request: ApiRequest) -> Result<Response, Failure> {
 async fn log_in(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     let ApiRequest { channel, mut body, .. } = request;
+
+    // A Vault role is a Coffer identity, and an AppRole's secret ID is an access token.
     let (identity, credential) = match (body.take("jwt")?, body.take("role_id")?) {
         (Some(jwt), None) => (body.take_or_default("role")?, Credential::Jwt(jwt)),
         (None, Some(role)) => (role, Credential::AccessToken(body.take_or_default("secret_id")?)),
@@ -109,6 +112,7 @@ async fn look_up(request: ApiRequest) -> Result<Response, Failure> {
 async fn create(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     let ApiRequest { channel, mut body, .. } = request;
+
     body.refuse(&["no_parent", "id", "entity_alias", "role_name"], CREATE_HINT)?;
     let hint = "a child token has its parent's permissions";
     body.refuse(&["no_default_policy", "bound_cidrs"], hint)?;
@@ -128,6 +132,8 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
         policies: body.take_or_default("policies")?,
         display_name: body.take_or_default("display_name")?,
     };
+
+    // Metadata is dropped with a warning, unless it is empty.
     let meta = body.take_json("meta").filter(|json| json.get() != "{}");
 
     let start = Instant::now();

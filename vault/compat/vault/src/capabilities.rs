@@ -41,18 +41,19 @@ pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> 
 /// Returns what the caller may do at `path`, in Vault's terms, or only `deny`.
 async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>, Status> {
     let route = Route::of(path);
-    let mut list = Vec::new();
+    let mut allowed = Vec::new();
 
     // Ask about each of Coffer's verbs that applies. Most routes have none.
     let (kind, name, verbs) = permissions(route).unwrap_or_default();
-    for (verb, granted) in verbs {
+    for (verb, verb_capabilities) in verbs {
         let verb = (*verb).to_owned();
         let kind = kind.to_owned();
         let name = name.clone();
+        // An empty identity stands for the caller.
         let call = v1::CanIRequest { verb, kind, name, identity: String::new() };
         let reply = AccessClient::new(channel.clone()).can_i(call).await;
         if reply.map(|reply| reply.get_ref().allowed).or_else(false_if_refused)? {
-            list.extend(*granted);
+            allowed.extend(*verb_capabilities);
         }
     }
 
@@ -62,18 +63,19 @@ async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>
         let call = v1::KvListRequest { folder, after: String::new(), limit: 1 };
         let reply = KvClient::new(channel.clone()).list(call).await;
         if reply.map(|_| true).or_else(false_if_refused)? {
-            list.push("list");
+            allowed.push("list");
         }
     }
 
-    // The endpoints for the caller's own token need no permission.
+    // The endpoints for the caller's own token need no permission. Otherwise, Vault reports an
+    // empty list as `deny`.
     match path.rsplit_once('/').unwrap_or_default() {
-        ("auth/token", "lookup-self") => list.push("read"),
-        ("auth/token", "create" | "renew-self" | "revoke-self") => list.push("update"),
-        _ if list.is_empty() => list.push("deny"),
-        _ => list.sort_unstable(),
+        ("auth/token", "lookup-self") => allowed.push("read"),
+        ("auth/token", "create" | "renew-self" | "revoke-self") => allowed.push("update"),
+        _ if allowed.is_empty() => allowed.push("deny"),
+        _ => allowed.sort_unstable(),
     }
-    Ok(list)
+    Ok(allowed)
 }
 
 /// Returns the kind and name of the object that a route acts on, and the verbs that apply.

@@ -49,13 +49,15 @@ impl Failure {
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let text = status.message();
-        let wrong_role = ErrorReason::of(&status).filter(|reason| reason.is_wrong_role());
-        let is_locked = wrong_role == Some(ErrorReason::Locked);
+        let reason = ErrorReason::of(&status);
+        let is_locked = reason == Some(ErrorReason::Locked);
+        let is_not_serving = reason.is_some_and(ErrorReason::is_wrong_role);
 
-        // The fixed texts are those of Vault.
-        let (code, text) = match status.code() {
+        // A node that is not a serving manager is unavailable, whatever the gRPC code. The literal
+        // messages are copied from Vault.
+        let (http_status, message) = match status.code() {
             _ if is_locked => (StatusCode::SERVICE_UNAVAILABLE, "Vault is sealed"),
-            _ if wrong_role.is_some() => (StatusCode::SERVICE_UNAVAILABLE, text),
+            _ if is_not_serving => (StatusCode::SERVICE_UNAVAILABLE, text),
             Code::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, text),
             Code::NotFound => return Self::not_found(),
             Code::Unauthenticated => (StatusCode::FORBIDDEN, "permission denied"),
@@ -72,6 +74,6 @@ impl From<Status> for Failure {
             Code::DeadlineExceeded => (StatusCode::GATEWAY_TIMEOUT, text),
             _ => (StatusCode::INTERNAL_SERVER_ERROR, text),
         };
-        Self::new(code, text)
+        Self::new(http_status, message)
     }
 }

@@ -60,6 +60,7 @@ struct SealStatus {
 pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Response, Failure> {
     match (endpoint, request.operation) {
         (_, Operation::Read) | ("health", Operation::Head) => {}
+        // A cluster cannot be initialized through Vault's API.
         ("init", Operation::Write) => return Err(unsupported::sys_endpoint_error(endpoint)),
         _ => return Err(Failure::wrong_method()),
     }
@@ -85,7 +86,8 @@ pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Res
         "health" => json(server.status(&mut request.query)?, &server.health()),
         "seal-status" => json(StatusCode::OK, &server.seal_status()),
         "init" => json(StatusCode::OK, &BTreeMap::from([("initialized", initialized)])),
-        // Every manager serves every request, so clients have no reason to look for the leader.
+        // This is `sys/leader`. Every manager serves every request, so clients have no reason to
+        // look for the leader.
         _ => json(StatusCode::OK, &BTreeMap::from([("ha_enabled", false)])),
     })
 }

@@ -64,6 +64,7 @@ pub(crate) async fn serve(
     match (endpoint, request.operation) {
         ("data" | "subkeys", Operation::Read) => read(request, path, endpoint).await,
         ("data", Operation::Write | Operation::Patch) => write(request, path).await,
+        // `DELETE data` marks the current version, and `POST delete` the versions in its body.
         ("data", Operation::Delete) | ("delete", Operation::Write) => {
             mark(request, path, KvMark::Delete).await
         }

@@ -113,6 +113,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
         ("" | "tune", Operation::Write) => {
             let is_new = rest.is_empty();
             if !is_new {
+                // Only an existing KV mount can be tuned. `find_mount` also reports the CA.
                 let mount = find_mount(channel.clone(), name).await?;
                 if let Some(refusal) = unsupported::engine_error(mount.engine) {
                     return Err(refusal);
@@ -173,14 +174,14 @@ async fn find_mount(channel: Channel, name: &str) -> Result<Mount, Failure> {
     }
 }
 
-/// Parses a request to create or tune a mount.
+/// Parses a request to create a mount if `is_new` is set, and otherwise a request to tune one.
 fn parse_change(
     name: &str,
     body: &mut Params,
-    create: bool,
+    is_new: bool,
 ) -> Result<v1::ConfigureMountRequest, Failure> {
     // A request to tune does not name the engine, so the caller has checked it.
-    let engine: String = if create { body.take_or_default("type")? } else { "kv-v2".to_owned() };
+    let engine: String = if is_new { body.take_or_default("type")? } else { "kv-v2".to_owned() };
     let mut options: Params = body.take_or_default("options")?;
     require_kv_v2(&engine, &options.take_or_default::<String>("version")?)?;
 
@@ -192,7 +193,7 @@ fn parse_change(
     let description = body.take("description")?;
 
     // A new mount's settings are in "config", whereas tuning sends them at the top level.
-    let config = if create { &mut body.take_or_default("config")? } else { body };
+    let config = if is_new { &mut body.take_or_default("config")? } else { body };
     config.refuse(
         &[
             "listing_visibility",
@@ -205,11 +206,12 @@ fn parse_change(
     )?;
     config.refuse(&["max_lease_ttl"], "secrets have no leases, so leave it unset")?;
 
-    // Go's client sends an empty string for a setting that it does not change.
+    // The default lease duration serves as the mount's refresh interval. Go's client sends an empty
+    // string for a setting that it does not change.
     let refresh = config.take::<String>("default_lease_ttl")?.filter(|text| !text.is_empty());
     Ok(v1::ConfigureMountRequest {
         name: name.to_owned(),
-        create,
+        create: is_new,
         description,
         settings: None,
         refresh_secs: refresh.as_deref().map(parse_refresh).transpose()?,

@@ -105,7 +105,7 @@ pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Respons
     certify(request, role, Order { csr, names, key, warning: None }).await
 }
 
-/// Has an order signed under the profile `role`, and responds in the requested format.
+/// Asks the CA to sign an order under the profile `role`, and responds in the requested format.
 async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Response, Failure> {
     let ApiRequest { channel, mut body, .. } = request;
     let Options { format, omits_root, ttl_secs } = Options::parse(&mut body)?;
@@ -115,11 +115,12 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         csr: order.csr.into_bytes(),
         names: order.names,
         ttl_secs: Some(ttl_secs).filter(|secs| *secs > 0),
+        // Like a Vault role, shorten a lifetime that is too long instead of rejecting it.
         fit_to_profile: true,
         ..Default::default()
     };
-    let signed = CertsClient::new(channel).sign(call).await;
-    let signed = signed.map_err(|status| refusal(status, role))?.into_inner();
+    let result = CertsClient::new(channel).sign(call).await;
+    let signed = result.map_err(|status| refusal(status, role))?.into_inner();
     let cert = signed.cert.unwrap_or_default();
 
     // A bundle contains the private key, so `certificate` is wiped too.
@@ -133,6 +134,7 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
     let mut ca_chain: Vec<_> =
         split_pem_chain(&signed.issuer_path).map(|ca| format.encode(ca)).collect();
     if omits_root {
+        // The chain ends with the root CA.
         ca_chain.pop();
     }
 
@@ -146,12 +148,12 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         private_key_type: order.key.as_ref().map(|key| key.label),
     };
 
-    let name_warning =
-        if order.key.is_some() { subject_warning(&signed.chain, role) } else { None };
+    // Only `issue`, which generates the key, warns about a missing common name.
+    let cn_warning = if key_pem.is_some() { subject_warning(&signed.chain, role) } else { None };
     let envelope = Envelope::data(issued)
         .with_warning(order.warning)
         .with_warning(ttl_warning(ttl_secs, &cert))
-        .with_warning(name_warning)
+        .with_warning(cn_warning)
         .with_warning(body.warning());
     Ok(envelope.ok())
 }

@@ -37,7 +37,8 @@ pub(crate) struct ApiRequest {
 }
 
 impl ApiRequest {
-    /// Determines the operation, and parses the query and the body.
+    /// Determines the operation, and parses the query and the body. `is_public` means that the
+    /// route needs no token, which lowers the size limit of the body.
     pub(crate) async fn read(
         channel: Channel,
         request: Request,
@@ -65,8 +66,8 @@ impl ApiRequest {
             _ => return Err(Failure::wrong_method()),
         };
 
-        let body = body::read(body, is_public).await?;
-        let body = Params::parse_body(&body, has_type(&head.headers, FORM))?;
+        let bytes = body::read(body, is_public).await?;
+        let body = Params::parse_body(&bytes, has_type(&head.headers, FORM))?;
         Ok(Self { channel, operation, query, body, token: head.extensions.get().cloned() })
     }
 

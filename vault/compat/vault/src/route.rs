@@ -44,13 +44,14 @@ impl<'a> Route<'a> {
         let (endpoint, key) = split(rest);
         match (mount, endpoint) {
             ("auth", "token") | ("sys", "auth") => Self::Auth,
-            // A login path may be followed by a user name.
+            // `login` is the last segment, or is followed only by a user name.
             ("auth", _) if key.rsplit('/').take(2).any(|part| part == "login") => Self::Login,
             ("auth", _) => Self::Auth,
             ("sys", "health" | "seal-status" | "leader" | "init") if key.is_empty() => {
                 Self::Status(endpoint)
             }
             ("sys", _) => Self::Sys(rest),
+            // These Vault and OpenBao features are unsupported, and must not match KV or PKI below.
             ("cubbyhole" | "identity", _) | (_, "detailed-metadata") => {
                 Self::Unknown { mount, rest }
             }

@@ -151,7 +151,8 @@ impl Policy {
         }
     }
 
-    /// Checks that the caller may give this verdict on a request that it can see.
+    /// Checks that the caller may give this verdict on a request. A request that the caller
+    /// cannot see is reported as not found.
     fn require_decider(
         &self,
         id: ObjectId,
@@ -172,14 +173,17 @@ impl Policy {
             // Reject approvers without an identity. The requester may also be root on a manager or
             // a member of a built-in group, so a self-approval could not be detected.
             Verdict::Approved if caller.is_none() => Err(denied(format!(
-                "root and the built-in groups cannot approve requests, because {requester} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
+                "root and the built-in groups cannot approve requests, because {requester} could \
+                 be acting through them. Log in as an admin, or grant the role directly: \
+                 coffer access grant {}",
                 requested.as_grant()
             ))),
             Verdict::Approved if caller == Some(requester) => {
                 Err(denied("you cannot approve your own request: ask another admin"))
             }
             Verdict::Withdrawn if caller != Some(requester) => Err(denied(format!(
-                "only {requester} can withdraw this request. To deny it, run: coffer access deny {id}"
+                "only {requester} can withdraw this request. To deny it, run: \
+                 coffer access deny {id}"
             ))),
             Verdict::Approved | Verdict::Denied | Verdict::Withdrawn => Ok(()),
         }

@@ -170,11 +170,8 @@ impl Policy {
         match delegation {
             Delegation::Binding(role, names) => {
                 let mut bindings = self.bindings_of(identity_name.as_str()).iter();
-                Some(
-                    bindings
-                        .find(|binding| binding.role == *role && binding.names == *names)?
-                        .until,
-                )
+                let binding = bindings.find(|held| held.role == *role && held.names == *names)?;
+                Some(binding.until)
             }
             Delegation::Reinstatement if identity?.is_suspended => None,
             Delegation::Reinstatement => Some(identity?.until),
@@ -192,7 +189,8 @@ impl Policy {
         }
     }
 
-    /// Records the author of `change`, which has turned `before` into this policy.
+    /// Records the author of `change`, which has turned `before` into this policy. A removal also
+    /// forgets the authors of whatever the removed identity or group had been given.
     pub(crate) fn record_author(
         &mut self,
         before: &Self,
@@ -240,6 +238,7 @@ impl Policy {
             PolicyChange::JwtLogin(entry) => {
                 self.record_inviter(before, entry.code, Login::Jwt(entry.login.clone()));
             }
+            // These changes delegate nothing to an identity.
             PolicyChange::Request(_)
             | PolicyChange::Logout(_)
             | PolicyChange::SetIssuer(_)

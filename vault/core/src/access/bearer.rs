@@ -146,25 +146,29 @@ impl Permissions {
 impl Policy {
     /// Returns the identity and session that a key authenticates as, even if the session has
     /// expired. The session has the earliest expiry of everything that it depends on.
+    ///
+    /// Returns `None` if the key is unknown, if an ancestor has been revoked, or if the access
+    /// token that the session came from has been removed or frozen.
     pub(super) fn authenticate(&self, key: &KeyDigest) -> Option<(&Arc<Identity>, Session)> {
         let (identity, mut session) = self.session_or_token(key)?;
 
-        let mut ancestor = session.parent();
+        let mut next_ancestor = session.parent();
         for _ in 0..ANCESTORS_MAX {
-            let Some(parent_key) = ancestor else { break };
+            let Some(parent_key) = next_ancestor else { break };
             let (owner, parent) = self.session_or_token(&parent_key)?;
-            // An access token could be added whose digest is the key of a revoked parent.
+            // A parent has the same owner and origin as its child. Otherwise, an access token whose
+            // digest is the key of a revoked parent could revive the child.
             if owner.id != identity.id || parent.origin != session.origin {
                 return None;
             }
 
-            ancestor = parent.parent();
+            next_ancestor = parent.parent();
             session.until = session.until.min(parent.until);
             // Only the login at the top of the chain stores what the OIDC provider reported.
             session.groups = parent.groups;
             session.is_by_device_flow = parent.is_by_device_flow;
         }
-        if ancestor.is_some() {
+        if next_ancestor.is_some() {
             // The session is nested too deeply.
             return None;
         }

@@ -150,7 +150,7 @@ impl PolicyFile {
         conflicts.min_by_key(|error| error.line).map_or(Ok(()), Err).map(|()| file)
     }
 
-    /// Adds what one line declares. `line` is its number.
+    /// Adds what one line declares, or the test that it states. `line` is its number.
     fn read_line(&mut self, line: usize, text: &str) -> Result<(), String> {
         let permanent = Declaration { line, until: FOREVER };
         match split_words(text).as_slice() {
@@ -194,7 +194,7 @@ impl PolicyFile {
             [word @ ("can" | "cannot"), name, verb, object] => {
                 let verb = stringify_error(Verb::parse(verb))?;
                 let (kind, names) = parse_object(object)?;
-                // An admin has every permission that exists.
+                // An admin has every permission, so one that an admin lacks does not exist.
                 if !Role::Admin.allows(verb, kind) {
                     return Err(format!("{kind} has no verb {verb}: see 'coffer access roles'"));
                 }

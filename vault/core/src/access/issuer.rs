@@ -16,6 +16,7 @@ use crate::limits::{
     ISSUER_CA_BYTES_MAX, ISSUER_FIELD_BYTES_MAX, LOGIN_CLAIMS_MAX, PROGRAM_SESSION_SECS, SESSION_NS,
 };
 use crate::name::SecretName;
+use crate::time::format_duration;
 
 /// The built-in issuers, which can be used without being added first. Each has the same name as its
 /// kind.
@@ -240,16 +241,19 @@ impl Issuer {
             "--id-claim applies only to issuers of kind jwt"
         } else if self.id_claims.iter().any(|claim| reserved_claim(claim).is_some()) {
             "a claim that is always checked, or that differs in every JWT, cannot identify a job"
-        } else if !SESSION_SECS.contains(&self.session_secs) {
-            "a session can last from 10s to 12h"
         } else {
             return Ok(());
         };
         Err(invalid(problem))
     }
 
-    /// Checks the length of each list and each text, and the size and form of the CA.
+    /// Checks the session lifetime, the length of each list and text, and the CA's size and form.
     fn require_within_limits(&self) -> Result<(), AccessRefusal> {
+        if !SESSION_SECS.contains(&self.session_secs) {
+            let [min, max] = [*SESSION_SECS.start(), *SESSION_SECS.end()].map(format_duration);
+            return Err(invalid(format!("a session can last from {min} to {max}")));
+        }
+
         let scopes = self.client.as_ref().map_or(&[][..], |client| &client.scopes);
         for (noun, count, max) in [
             ("audiences", self.audiences.len(), AUDIENCES_MAX),
@@ -268,9 +272,10 @@ impl Issuer {
         for text in client.chain(claims).chain(lists) {
             let has_valid_length = (1..=ISSUER_FIELD_BYTES_MAX).contains(&text.len());
             if !has_valid_length || text.contains(char::is_control) {
-                return Err(invalid(format!(
-                    "each of an issuer's settings must be 1 to {ISSUER_FIELD_BYTES_MAX} bytes of text"
-                )));
+                let max = ISSUER_FIELD_BYTES_MAX;
+                let message =
+                    format!("each of an issuer's settings must be 1 to {max} bytes of text");
+                return Err(invalid(message));
             }
         }
 
@@ -279,7 +284,8 @@ impl Issuer {
             && (ca.len() > ISSUER_CA_BYTES_MAX || pem_to_der(ca).is_err())
         {
             return Err(invalid(format!(
-                "the CA must contain only PEM certificates and be at most {ISSUER_CA_BYTES_MAX} bytes"
+                "the CA must contain only PEM certificates and be at most {ISSUER_CA_BYTES_MAX} \
+                 bytes"
             )));
         }
         Ok(())

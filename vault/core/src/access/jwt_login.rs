@@ -167,10 +167,12 @@ impl JwtLogin {
                 "a login from Kubernetes needs sub=system:serviceaccount:NAMESPACE:NAME"
             }
             IssuerKind::Jwt if !self.has_claim("sub") && issuer.id_claims.is_empty() => {
-                "a login from this issuer needs sub=SUBJECT. If other claims identify its jobs, name them with 'coffer access issuer add --id-claim'"
+                "a login from this issuer needs sub=SUBJECT. If other claims identify its jobs, \
+                 name them with 'coffer access issuer add --id-claim'"
             }
             IssuerKind::Oidc if !self.has_claim("sub") || self.claims.len() != 1 => {
-                "an OIDC login must use only sub=SUBJECT, because names and email addresses can be reassigned"
+                "an OIDC login must use only sub=SUBJECT, because names and email addresses can be \
+                 reassigned"
             }
             IssuerKind::Oidc if self.is_renewable => "only a program's login can be renewable",
             IssuerKind::Kubernetes | IssuerKind::Jwt | IssuerKind::Oidc => return Ok(()),

@@ -314,22 +314,24 @@ impl Permissions {
         if self.may(*verb, *kind, name) {
             let expiry = self.expiry_of(required).to_second();
             return format!(
-                "{caller} may {required} only until {expiry}, and cannot grant anything that lasts longer"
+                "{caller} may {required} only until {expiry}, and cannot grant anything that lasts \
+                 longer"
             );
         }
 
+        // The caller, such as a team's admin, has the permission over narrower names than `*`.
         let needs_all_access = *kind == Kind::Access && &**name == "*";
         if needs_all_access && self.binding_for_some(*verb, *kind).is_some() {
             return format!(
-                "{caller} may {verb} access only for some names. Only root or an admin over '*' can manage identities, groups and bindings over '*'"
+                "{caller} may {verb} access only for some names. Only root or an admin over '*' \
+                 can manage identities, groups and bindings over '*'"
             );
         }
 
         let names = if kind.has_names() { name } else { "*" };
         let request_hint = self.request_hint_for(*verb, *kind, names);
-        format!(
-            "{caller} may not {required}. To see who can help: coffer can-i {required} --explain{request_hint}"
-        )
+        let command = format!("coffer can-i {required} --explain{request_hint}");
+        format!("{caller} may not {required}. To see who can help: {command}")
     }
 
     /// Checks that the caller may perform an action on at least one object of this kind.
@@ -337,6 +339,7 @@ impl Permissions {
         if self.is_root || self.binding_for_some(verb, kind).is_some() {
             return Ok(());
         }
+        // Objects without names are permitted all together or not at all.
         if !kind.has_names() {
             return self.require(&RequiredPermission::on_all(verb, kind));
         }
@@ -347,13 +350,15 @@ impl Permissions {
         let caller = self.describe_caller();
         Err(denied(match (verb, kind) {
             (Verb::See, Kind::Access) => format!(
-                "{caller} may not view identities and their permissions. To view your own permissions, run: coffer whoami"
+                "{caller} may not view identities and their permissions. To view your own \
+                 permissions, run: coffer whoami"
             ),
             (_, Kind::Access) => {
                 format!("{caller} may not change permissions. Ask root or an admin")
             }
             _ => format!(
-                "{caller} may not {verb} any {kind}{}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",
+                "{caller} may not {verb} any {kind}{}. To see who can help, fill in the name and \
+                 run: coffer can-i {verb} {kind}/NAME --explain{}",
                 if kind == Kind::Service { " or volume" } else { "" },
                 self.request_hint_for(verb, kind, "NAME")
             ),

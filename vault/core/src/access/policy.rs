@@ -342,7 +342,8 @@ impl Policy {
         if self.is_on_hold && count < max { Timestamp::default() } else { now }
     }
 
-    /// Passes the expiry of each credential, binding and request through `map`.
+    /// Passes the expiry of each credential, binding and request through `map`, which must not
+    /// return a later time.
     pub(crate) fn map_expiries(&mut self, map: &mut ExpiryMap<'_>) {
         // Iterate over a clone, which is cheap, so that the policy can change meanwhile.
         let before = self.clone();

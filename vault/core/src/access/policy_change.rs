@@ -140,15 +140,16 @@ impl Policy {
     /// identity's bindings.
     pub fn required_permissions(
         &self,
-        step: &PolicyChange,
+        change: &PolicyChange,
         now: Timestamp,
     ) -> Vec<RequiredPermission> {
-        match step {
+        match change {
             PolicyChange::Grant(binding) => self.permissions_to_grant(binding, now),
             PolicyChange::Revoke(binding) => {
                 vec![RequiredPermission::new(Verb::Write, Kind::Access, binding.names.as_str())]
             }
             PolicyChange::Identity(change) => self.permissions_to_change_identity(change, now),
+            // A new member gains all of the group's bindings.
             PolicyChange::Group { name, add, .. } if !add.is_empty() => {
                 [manage_all()].into_iter().chain(self.permissions_to_act_as(name, now)).collect()
             }
@@ -162,7 +163,7 @@ impl Policy {
             PolicyChange::RemoveIssuer { .. } => {
                 vec![RequiredPermission::on_all(Verb::Write, Kind::Cluster), manage_all()]
             }
-            PolicyChange::Request(step) => self.permissions_for_request(step, now),
+            PolicyChange::Request(request) => self.permissions_for_request(request, now),
             PolicyChange::Apply(batch) => self.permissions_for_batch(batch, now),
             // Logging in or out requires only the credential itself, not any permission.
             PolicyChange::Login { .. }
@@ -224,10 +225,10 @@ impl Policy {
     }
 
     /// Returns whether a change takes access away and gives none, so that it can succeed only once.
-    pub fn is_revocation(&self, step: &PolicyChange) -> bool {
-        let PolicyChange::Identity(change) = step else {
+    pub fn is_revocation(&self, change: &PolicyChange) -> bool {
+        let PolicyChange::Identity(change) = change else {
             return matches!(
-                step,
+                change,
                 PolicyChange::Revoke(_)
                     | PolicyChange::Remove(_)
                     | PolicyChange::Logout(_)
@@ -263,7 +264,7 @@ impl Policy {
             PolicyChange::Identity(change) => next.change_identity(change, now)?,
             PolicyChange::Group { name, add, remove } => next.change_group(name, add, remove)?,
             PolicyChange::Remove(name) => next.remove(name)?,
-            PolicyChange::Request(step) => next.change_request(step, now)?,
+            PolicyChange::Request(request) => next.change_request(request, now)?,
             PolicyChange::Apply(batch) => next.apply_batch(batch, now)?,
             PolicyChange::Login { session, by: fingerprint, code } => {
                 next.log_in(*session, *fingerprint, *code, now)?;
@@ -349,22 +350,22 @@ impl Policy {
         let IdentityChange { name, id, invite, grant, is_suspended, until, .. } = change;
         let adds_credential = !change.new_credentials().is_empty();
 
-        // Suspending or resuming also applies to the logins that the name no longer has. That is
-        // all there is to do if the identity itself has been removed.
+        // Suspending also blocks the logins that the identity used to have, and resuming unblocks
+        // them. This works even after the identity itself has been removed.
         let has_former_logins = match is_suspended {
             Some(is_blocked) => self.block_former_logins(name, *is_blocked),
             None => false,
         };
         let mut identity = match self.identity(name.as_str()) {
-            Some(existing) => Identity::clone(existing),
             None if has_former_logins && !adds_credential => return Ok(()),
-            None if self.has_name(name) => return Err(wrong_name_kind(name, "an identity")),
             None if adds_credential && self.is_free_name(name) => self.new_identity(*id, name)?,
-            None => return Err(AccessRefusal::unknown_name(name)),
+            _ => self.identity_to_change(name)?,
         };
 
         identity.until = until.unwrap_or(identity.until);
         identity.is_suspended = is_suspended.unwrap_or(identity.is_suspended);
+
+        // A suspension ends every session, and resuming does not bring them back.
         if identity.is_suspended {
             identity.sessions.clear();
             identity.invitation = None;
@@ -435,7 +436,8 @@ impl Policy {
             let counterpart = Login::Jwt(login.counterpart());
             if identity.logins.contains(&counterpart) {
                 return Err(invalid(format!(
-                    "{0} has this login with another setting for renewals. Remove it first, which ends its sessions: coffer access update {0} --rm-login '{counterpart}'",
+                    "{0} has this login with another setting for renewals. Remove it first, which \
+                     ends its sessions: coffer access update {0} --rm-login '{counterpart}'",
                     identity.name
                 )));
             }
@@ -456,7 +458,8 @@ impl Policy {
         }
     }
 
-    /// Removes and then adds members. Adding the first one creates the group.
+    /// Removes and then adds members. Adding the first one creates the group. Only identities can
+    /// be members, because groups do not nest.
     fn change_group(
         &mut self,
         name: &IdentityName,
@@ -464,6 +467,7 @@ impl Policy {
         remove: &[IdentityName],
     ) -> Result<(), AccessRefusal> {
         if !self.has_group(name) {
+            // A group is created only to receive members, and only under an available name.
             if add.is_empty() || !self.is_free_name(name) {
                 return Err(wrong_name_kind(name, "a group whose members can be changed"));
             }
@@ -472,7 +476,7 @@ impl Policy {
         }
 
         for member in remove {
-            let mut identity = self.member(member)?;
+            let mut identity = self.identity_to_change(member)?;
             if !identity.groups.remove(name) {
                 return Err(wrong_name_kind(member, &format!("in the group {name}")));
             }
@@ -480,7 +484,7 @@ impl Policy {
         }
 
         for member in add {
-            let mut identity = self.member(member)?;
+            let mut identity = self.identity_to_change(member)?;
             // Adding an existing member again must not fail at the limit.
             let others = identity.groups.iter().filter(|group| *group != name).count();
             AccessRefusal::require_capacity(others, IDENTITY_GROUPS_MAX, "groups per identity")?;
@@ -491,8 +495,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Looks up a group member. Only identities can be members, because groups do not nest.
-    fn member(&self, name: &IdentityName) -> Result<Identity, AccessRefusal> {
+    /// Returns a copy of an existing identity, which the caller must store. Rejects a group's name.
+    fn identity_to_change(&self, name: &IdentityName) -> Result<Identity, AccessRefusal> {
         match self.identity(name.as_str()) {
             Some(identity) => Ok(Identity::clone(identity)),
             None if self.has_name(name) => Err(wrong_name_kind(name, "an identity")),
@@ -503,9 +507,9 @@ impl Policy {
     /// Removes an identity or a group, with its bindings, sessions and memberships.
     fn remove(&mut self, name: &IdentityName) -> Result<(), AccessRefusal> {
         if name.is_built_in() {
-            return Err(invalid(format!(
-                "{name} is built in. Revoke its permissions instead: coffer access revoke {name} ROLE NAMES"
-            )));
+            let command = format!("coffer access revoke {name} ROLE NAMES");
+            let message = format!("{name} is built in. Revoke its permissions instead: {command}");
+            return Err(invalid(message));
         }
         if !self.has_name(name) {
             let message = format!("there is no identity or group {name}");
@@ -681,7 +685,7 @@ impl fmt::Display for PolicyChange {
                 remove.iter().try_for_each(|member| write!(f, " -{member}"))
             }
             Self::Remove(name) => write!(f, "remove {name}"),
-            Self::Request(step) => step.fmt(f),
+            Self::Request(change) => change.fmt(f),
             Self::Apply(batch) => batch.fmt(f),
             Self::Session(change) => change.fmt(f),
             Self::Logout(_) => f.write_str("logout"),

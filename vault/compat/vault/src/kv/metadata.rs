@@ -86,23 +86,24 @@ pub(super) async fn write(mut request: ApiRequest, path: String) -> Result<Respo
 
 /// Lists a folder. Most clients do not page, so a listing is refused rather than truncated.
 pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Response, Failure> {
-    let start: String = request.query.take_or_default("after")?;
+    let start_after: String = request.query.take_or_default("after")?;
     // A limit that is not positive means no limit.
     let limit = request.query.take("limit")?.filter(|limit| *limit > 0);
     let mut remaining = limit.map_or(u32::MAX, clamp);
 
     let mut client = KvClient::new(request.channel);
     let mut keys = Vec::new();
-    let mut bytes = 0;
+    let mut key_bytes = 0;
     while remaining > 0 {
-        let after = keys.last().unwrap_or(&start).clone();
+        let after = keys.last().unwrap_or(&start_after).clone();
         let call = v1::KvListRequest { folder: folder.to_owned(), after, limit: remaining };
         let page = client.list(call).await?.into_inner();
 
-        bytes += page.keys.iter().map(String::len).sum::<usize>();
-        if bytes > LISTING_BYTES_MAX {
+        key_bytes += page.keys.iter().map(String::len).sum::<usize>();
+        if key_bytes > LISTING_BYTES_MAX {
             return Err(Failure::invalid(format!(
-                "the keys in this folder exceed {LISTING_BYTES_MAX} bytes: list it in pages with ?limit=1000&after=KEY"
+                "the keys in this folder exceed {LISTING_BYTES_MAX} bytes: list it in pages with \
+                 ?limit=1000&after=KEY"
             )));
         }
 
@@ -111,6 +112,7 @@ pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Respon
         keys.extend(page.keys);
     }
 
+    // As in Vault, an empty folder does not exist.
     if keys.is_empty() {
         return Err(Failure::not_found());
     }

@@ -49,13 +49,14 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
     };
     let mut client = CertsClient::new(request.channel);
     let lookup = v1::InspectCertRequest { serial: serial.clone() };
-    // `Certs` also accepts a prefix, which Vault's clients never intend.
+    // The manager also accepts a prefix of a serial number, which Vault's clients never intend.
     match client.inspect(lookup.clone()).await {
         Ok(cert) if cert.get_ref().serial.eq_ignore_ascii_case(&serial) => {}
         Err(status) if status.code() != Code::NotFound => return Err(status.into()),
         _ => return Err(not_found()),
     }
 
+    // Inspect the certificate again to learn when it was revoked, whether now or earlier.
     let outcome = client.revoke(v1::RevokeCertRequest { serial, ..Default::default() }).await;
     let revoked_at = client.inspect(lookup).await?.get_ref().revoked_at;
     let secs = match (outcome, revoked_at) {
@@ -94,6 +95,7 @@ pub(crate) async fn download(request: ApiRequest, path: &str) -> Result<Response
 
 /// Responds with a CA chain or revocation list, in the form that `path` selects.
 fn render(path: &str, content: Vec<u8>) -> Result<Response, Failure> {
+    // Only `crl` has binary content, and it does not use `pem`.
     let pem = str::from_utf8(&content).unwrap_or_default().trim_end();
     let (content_type, bytes) = match path {
         "ca" => {
@@ -105,6 +107,7 @@ fn render(path: &str, content: Vec<u8>) -> Result<Response, Failure> {
         "ca_chain" => ("application/pkix-cert", content),
         "crl" => ("application/pkix-crl", content),
         "crl/pem" => ("application/x-pem-file", content),
+        // The paths below `cert/` wrap the PEM text in JSON.
         _ => {
             let file = PemFile {
                 certificate: if path == "cert/ca" { first_block(pem) } else { pem },

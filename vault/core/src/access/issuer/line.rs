@@ -48,7 +48,8 @@ impl Issuer {
         Ok(issuer)
     }
 
-    /// Applies a setting that has a value. It has the name of its flag in `coffer access issuer add`.
+    /// Applies a `NAME=VALUE` setting. `name` is also its flag in `coffer access issuer add`.
+    /// A setting that is a list, such as `audience`, gains one item each time.
     pub fn set(&mut self, name: &str, value: String) -> Result<(), AccessRefusal> {
         match name {
             "ca" => self.ca = Some(decode_base64(&value)?),
@@ -107,8 +108,8 @@ impl Issuer {
         words.join(" ")
     }
 
-    /// Returns the names and values that `set` needs to recreate the issuer. `encode` formats the
-    /// CA and the keys.
+    /// Returns the names and values that `set` needs to recreate the issuer, leaving out those that
+    /// have their defaults. `encode` formats the CA and the keys.
     fn settings(&self, encode: fn(&[u8]) -> String) -> Vec<(&'static str, String)> {
         let mut settings = Vec::new();
         if let Some(client) = &self.client {
