@@ -23,8 +23,9 @@ use crate::cluster::backups::Backups;
 use crate::cluster::clocks::{ClockOffset, relative_to_median};
 use crate::id::NodeId;
 use crate::limits::{
-    CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS, ENGINES_NAMED_MAX, MANAGER_SILENT_MS,
-    NO_BACKUPS_WARN_SECS, RESPONSIVE_MS, ROOT_WARN_SECS, STORED_CERTIFICATE_WARN_SECS,
+    CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS, DISK_LOST_AFTER, ENGINES_NAMED_MAX,
+    MANAGER_SILENT_MS, NO_BACKUPS_WARN_SECS, RESPONSIVE_MS, ROOT_WARN_SECS,
+    STORED_CERTIFICATE_WARN_SECS,
 };
 use crate::name::SecretName;
 use crate::node::election::ElectionTimeout;
@@ -307,13 +308,15 @@ pub fn local_warnings(facts: &HealthFacts) -> Vec<Warning> {
     warnings
 }
 
-/// Warns about this manager's disk and memory.
+/// Warns if this manager's disk is stalled or nearly full, or if less than an eighth of its memory
+/// budget is left.
 fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
     if facts.disk_hangs {
+        let secs = DISK_LOST_AFTER.as_secs();
         warnings.push(Warning::urgent(
             format!("the disk of manager {name} is not responding"),
-            format!("check the kernel log on {name}; cofferd exits automatically after 30 s"),
+            format!("check the kernel log on {name}; cofferd exits automatically after {secs} s"),
             Topic::for_manager("disk-stalled", name),
         ));
     }
@@ -321,7 +324,10 @@ fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.disk_free < facts.disk_reserve {
         let free_mib = facts.disk_free >> 20;
         warnings.push(Warning::urgent(
-            format!("the disk of manager {name} is nearly full: only {free_mib} MiB is free, so it rejects changes"),
+            format!(
+                "the disk of manager {name} is nearly full: only {free_mib} MiB is free, \
+                 so it rejects changes"
+            ),
             "free up space on the state directory's file system; changes resume automatically",
             Topic::for_manager("disk-full", name),
         ));
@@ -329,18 +335,23 @@ fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
 
     let used = facts.memory_used;
     let budget = facts.memory_budget;
-    let nearly_full = budget.saturating_sub(budget / 8);
+    let warn_threshold = budget.saturating_sub(budget / 8);
     if used >= budget {
         warnings.push(Warning::urgent(
             format!("secrets, configs and services fill the memory budget of {budget} bytes"),
-            "remove unused configs, services or secrets (with --purge; see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
+            "remove unused configs, services or secrets (with --purge; \
+             see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
             Topic::for_manager("memory-full", name),
         ));
-    } else if used > nearly_full {
+    } else if used > warn_threshold {
         let percent = used.saturating_mul(100).checked_div(budget).unwrap_or(100);
         warnings.push(Warning::advisory(
-            format!("secrets, configs and services use {percent}% of the memory budget of {budget} bytes"),
-            "purge deleted secrets (see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
+            format!(
+                "secrets, configs and services use {percent}% of the memory budget of {budget} \
+                 bytes"
+            ),
+            "purge deleted secrets (see 'coffer secret ls --deleted'), \
+             or raise --memory-budget on every manager",
             Topic::for_manager("memory-low", name),
         ));
     }
@@ -399,7 +410,8 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if left_secs == 0 {
         warnings.push(Warning::urgent(
             "the root certificate has expired",
-            "check the date with coffer cluster time. If it is right, replace the root CA: coffer cluster ca --rotate --compromised",
+            "check the date with coffer cluster time. If it is right, replace the root CA: \
+             coffer cluster ca --rotate --compromised",
             Topic::for_cluster("root-expiry"),
         ));
     } else if left_secs < ROOT_WARN_SECS {
@@ -551,10 +563,8 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
 
 fn warn_about_engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let names = &facts.silent_engines;
-    if names.is_empty() {
-        return;
-    }
-    let list = truncated_list(names, ENGINES_NAMED_MAX);
+    let Some((_, list)) = first_and_list(names, ENGINES_NAMED_MAX) else { return };
+
     warnings.push(Warning::urgent(
         format!("the Docker Engine is not responding on {list}: no containers can start there"),
         format!("check dockerd on {list}; containers will start there again once it responds"),
@@ -565,16 +575,14 @@ fn warn_about_engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
 /// Warns about failing services. This is not urgent, because one broken application must not mask a
 /// failure of the cluster itself.
 fn warn_about_services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) {
-    if let Some(first) = problems.crashing.first() {
-        let list = truncated_list(&problems.crashing, SERVICES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.crashing, SERVICES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("tasks of these services keep failing: {list}"),
             format!("see why: coffer service ps {first}, and coffer service logs {first}"),
             Topic::for_objects("services-failing", &problems.crashing),
         ));
     }
-    if let Some(first) = problems.short.first() {
-        let list = truncated_list(&problems.short, SERVICES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.short, SERVICES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("these services have had too few running tasks for over a minute: {list}"),
             format!("see what they are waiting for: coffer service ps {first}"),
@@ -608,6 +616,12 @@ fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warnin
     ));
 }
 
+/// Returns the first name, for the command in a hint, and a list of at most `max` names, for the
+/// warning's text. Returns `None` if there are no names.
+fn first_and_list(names: &[String], max: usize) -> Option<(&String, String)> {
+    names.first().map(|first| (first, truncated_list(names, max)))
+}
+
 /// Formats a date, as in `2026-11-20`.
 fn format_day(secs: u64) -> String {
     format!("{:.10}", Timestamp::from_secs(secs).to_string())
@@ -629,8 +643,8 @@ fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         let name = &manager.hostname;
         let skew = format_offset(offset);
         let direction = if offset.ahead_ns > 0 { "ahead of" } else { "behind" };
-        // With two clocks, either could be wrong. Sort the names so that both managers report the
-        // same text.
+        // With only two clocks, either could be wrong, so the warning names both managers. Sort the
+        // names so that both report the same text.
         let first = name.min(&facts.hostname);
         let second = name.max(&facts.hostname);
 

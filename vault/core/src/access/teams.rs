@@ -76,21 +76,22 @@ impl Policy {
 
         let mut checked_teams = BTreeSet::new();
         for step in steps {
-            let PolicyChange::Grant(new) = step else { continue };
-            let Some(team) = self.pinned_team_of(&new.names) else { continue };
+            let PolicyChange::Grant(granted) = step else { continue };
+            let Some(team) = self.pinned_team_of(&granted.names) else { continue };
 
-            // The limits apply to the count before the new binding was added.
+            // `require_capacity` asks whether there is room for one more, so count the team's
+            // unexpired bindings without the one that was just granted.
             let is_other = |binding: &&Binding| {
-                now < binding.until && team.covers(binding.names.as_str()) && *binding != new
+                now < binding.until && team.covers(binding.names.as_str()) && *binding != granted
             };
-            let count = self.bindings_of(new.identity.as_str()).iter().filter(is_other).count();
+            let held = self.bindings_of(granted.identity.as_str()).iter().filter(is_other).count();
             let noun = "bindings per team for one identity or group";
-            AccessRefusal::require_capacity(count, TEAM_IDENTITY_BINDINGS_MAX, noun)?;
+            AccessRefusal::require_capacity(held, TEAM_IDENTITY_BINDINGS_MAX, noun)?;
 
             // This scans all bindings, so do it only once for each team in a batch.
             if checked_teams.insert(team) {
-                let count = self.bindings().filter(is_other).count();
-                AccessRefusal::require_capacity(count, TEAM_BINDINGS_MAX, "bindings per team")?;
+                let total = self.bindings().filter(is_other).count();
+                AccessRefusal::require_capacity(total, TEAM_BINDINGS_MAX, "bindings per team")?;
             }
         }
 

@@ -79,19 +79,21 @@ impl Policy {
         issuer.validate()?;
         let name = &issuer.name;
 
-        if let Some(existing) = self.issuer(name) {
+        if let Some(stored) = self.issuer(name) {
             // The claims in existing logins are meaningful only for the original issuer.
-            let is_same_signer = existing.kind == issuer.kind && existing.url == issuer.url;
+            let is_same_signer = stored.kind == issuer.kind && stored.url == issuer.url;
             if !is_same_signer && !self.names_of_issuer(name).is_empty() {
                 return Err(invalid(format!(
-                    "the issuer {name} is in use, so its kind and URL cannot change: add the new one under another name"
+                    "the issuer {name} is in use, so its kind and URL cannot change: \
+                     add the new one under another name"
                 )));
             }
         } else {
             AccessRefusal::require_capacity(self.issuers().len(), ISSUERS_MAX, "issuers")?;
         }
 
-        // An empty claim sorts first, so this visits all of the issuer's logins.
+        // Every login must still be safe under the new settings. An empty claim sorts first, so
+        // starting from it visits all of the issuer's logins.
         for (login, owner) in self.logins_from(name, "", "") {
             login.require_safe(issuer).map_err(|refusal| {
                 refusal.kind.with_message(format!("{refusal}. First replace the login of {owner}"))
@@ -137,21 +139,24 @@ impl Policy {
         force: bool,
     ) -> Result<(), AccessRefusal> {
         self.issuer(name).ok_or_else(|| no_issuer(name))?;
-        let identities = self.names_of_issuer(name);
-        if !force && !identities.is_empty() {
+
+        let dependents = self.names_of_issuer(name);
+        if !force && !dependents.is_empty() {
             return Err(invalid(format!(
-                "the issuer {name} is used by {}. To permanently remove their logins from this issuer, run: coffer access issuer rm --force {name}",
-                format_name_list(identities.iter())
+                "the issuer {name} is used by {}. To permanently remove their logins from this \
+                 issuer, run: coffer access issuer rm --force {name}",
+                format_name_list(dependents.iter())
             )));
         }
 
         let uses_issuer = |session: &Session| session.origin.issuer() == Some(name);
-        for identity_name in identities {
+        for identity_name in dependents {
             let Some(existing) = self.identity(identity_name.as_str()) else {
                 // The name is one of the provider's groups, which has nothing but bindings.
                 self.retain_bindings(&identity_name, |_| false);
                 continue;
             };
+
             let mut identity = Identity::clone(existing);
             identity.logins.retain(|login| login.issuer() != Some(name));
             identity.sessions.retain(|session| !uses_issuer(session));
@@ -219,7 +224,8 @@ impl Policy {
         let session = request.session;
         require_claims(issuer, claims)?;
 
-        // A program's token must match a stored login. A person is identified by `sub` alone.
+        // Only issuers for people have an OIDC client. A program's token must match a stored login,
+        // whereas a person is identified by `sub` alone.
         let Some(client) = &issuer.client else {
             let login = self.find_matching_login(issuer, claims, request.identity)?;
             return Ok(JwtEntry::new(session, login));
@@ -229,24 +235,27 @@ impl Policy {
         let login = JwtLogin::for_subject(issuer.name.clone(), &subject)
             .map_err(|_| denied("the ID token has no usable 'sub'"))?;
 
-        // The set removes duplicates, and makes the choice at the limit independent of their order.
+        // Keep only the groups that have a role. The set removes duplicates and sorts them, so the
+        // provider's order does not decide which ones are dropped at the limit.
         let reported = groups_from_claims(issuer, client, claims);
         let bound: BTreeSet<_> = reported.filter(|group| self.is_bound(group, now)).collect();
         let groups: Vec<_> = bound.into_iter().take(IDENTITY_GROUPS_MAX).collect();
 
         // Someone with neither a login nor an invitation can be admitted only through a group.
-        let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
-        let is_new = !is_known && request.code.is_none();
-        if is_new && groups.is_empty() {
+        let has_login = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
+        let is_newcomer = !has_login && request.code.is_none();
+        if is_newcomer && groups.is_empty() {
             return Err(denied(format!(
-                "you are not registered, and none of your groups has a role. Ask for an invitation, or for one of your groups to be granted a role. The provider reported {}, {}",
+                "you are not registered, and none of your groups has a role. Ask for an \
+                 invitation, or for one of your groups to be granted a role. \
+                 The provider reported {}, {}",
                 claims_text(claims, &["sub"]),
                 describe_groups(issuer, client, claims)
             )));
         }
 
         let mut entry = JwtEntry { groups, code: request.code, ..JwtEntry::new(session, login) };
-        if is_new {
+        if is_newcomer {
             let username = claims.text("preferred_username").or_else(|| claims.text("email"));
             let name =
                 IdentityName::for_new_user(&issuer.name, &username.unwrap_or_default(), request.id);
@@ -351,14 +360,15 @@ impl Policy {
         // A program's login already exists, so only its session has to be stored.
         if !self.is_for_people(login.issuer()) {
             let identity = self.identity_for_jwt(entry, now)?;
-            // By default renewals cannot extend the session, because nothing shows that the job is
-            // still running.
             let ttl_ns = issuer.session_secs.saturating_mul(1_000_000_000);
+            // Renewals extend the session only if the login is marked as renewable, because nothing
+            // shows that the job is still running.
             let lease = Lease::for_login(ttl_ns, login.is_renewable(), now);
             let session = Session::new(*key, origin, identity.until);
             return self.open_program_session(&identity, session, lease);
         }
 
+        // A person's identity also records the login and the groups that the provider reported.
         self.drop_expired_sessions(now);
         let mut identity = Arc::unwrap_or_clone(self.identity_for_jwt(entry, now)?);
         self.add_login(&mut identity, &Login::Jwt(login.clone()))?;
@@ -383,7 +393,8 @@ impl Policy {
         let Some((identity, token)) = owner.and_then(|owner| Some((owner, owner.token(digest)?)))
         else {
             return Err(denied(format!(
-                "the token {digest} is not registered: it was removed, or belongs to another cluster"
+                "the token {digest} is not registered: it was removed, \
+                 or belongs to another cluster"
             )));
         };
 
@@ -397,7 +408,8 @@ impl Policy {
         }
         if token.until <= now {
             return Err(denied(format!(
-                "the token {digest} expired at {}. An admin can create a new one: coffer access token create {}",
+                "the token {digest} expired at {}. An admin can create a new one: \
+                 coffer access token create {}",
                 token.until.to_second(),
                 identity.name
             )));
@@ -470,6 +482,8 @@ impl Policy {
             return Err(invalid("this token already exists"));
         }
 
+        // Drop expired tokens along with their sessions. While the cluster's time is on hold, the
+        // cutoff spares them unless the list is full.
         let cutoff = self.expiry_cutoff(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
         for expired in identity.tokens.extract_if(.., |token| token.until <= cutoff) {
             self.programs.remove_matching(&identity.name, |session| {
@@ -479,7 +493,8 @@ impl Policy {
 
         if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
             return Err(RefusalKind::Full.with_message(format!(
-                "{} already has {IDENTITY_TOKENS_MAX} tokens. Remove one first: see 'coffer access token ls'",
+                "{} already has {IDENTITY_TOKENS_MAX} tokens. Remove one first: \
+                 see 'coffer access token ls'",
                 identity.name
             )));
         }

@@ -143,7 +143,7 @@ impl Permissions {
 
     /// Removes objects that the caller may not see from the warnings of `coffer status`.
     pub fn filter_health_facts(&self, state: &State, facts: &mut HealthFacts) {
-        // The facts were gathered with root's permissions.
+        // The exposure facts were gathered with root's permissions, so gather them again.
         if !self.is_root() {
             facts.exposure = state.exposure_facts(self, facts.time.now);
         }
@@ -157,7 +157,8 @@ impl Permissions {
             // Round the memory usage up to a whole MiB, because an exact byte count would reveal
             // the length of each new value.
             let rounded = facts.memory_used.next_multiple_of(1 << 20);
-            // Rounding must not push the usage beyond the budget.
+            // Rounding must not push the usage beyond the budget. Usage that is already beyond it
+            // is reported as it is.
             facts.memory_used = rounded.min(facts.memory_used.max(facts.memory_budget));
         }
 
@@ -207,7 +208,8 @@ impl Permissions {
             });
         }
 
-        // A file is usually named after its secret, which the cluster may have lost.
+        // A file's name usually reveals its secret's. The cluster may have lost that secret, so
+        // there is no name to check, and the caller must be allowed to see all secrets.
         delivery.newer_files.retain(|(volume, _)| {
             self.may(Verb::Read, Kind::Service, volume) && self.may(Verb::See, Kind::Secret, "*")
         });

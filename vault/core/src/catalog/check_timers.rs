@@ -72,11 +72,14 @@ impl CheckTimers {
         }
     }
 
-    /// Returns the changes that the state does not reflect yet, if there are any.
+    /// Returns the status changes and expired instances that the state does not reflect yet, or
+    /// `None` if there are none. `now` is the cluster's time, which decides the owners'
+    /// permissions. `now_ms` is the monotonic time that the timers use.
     pub fn report(&mut self, state: &State, now: Timestamp, now_ms: u64) -> Option<CheckReport> {
         let registrations = state.registrations();
         let now_secs = now_ms / 1_000;
 
+        // Forget the timers of removed instances. A full bucket is the same as a new one.
         self.timers.retain(|(serial, _), _| registrations.get(*serial).is_some());
         self.reports.retain(|_, bucket| !bucket.is_full(now_secs));
 
@@ -108,7 +111,8 @@ impl CheckTimers {
         (report != CheckReport::default()).then_some(report)
     }
 
-    /// Returns the probes to start, most overdue first.
+    /// Returns the probes to start, most overdue first, and counts them as running. A probe that
+    /// would exceed the concurrency limits stays due until a later call.
     pub fn start_probes(
         &mut self,
         state: &State,

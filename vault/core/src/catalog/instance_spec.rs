@@ -102,11 +102,11 @@ impl InstanceSpec {
             return Err(InstanceError::Field("check Name", "at most 256 bytes"));
         }
 
-        // Count each string as the catalog will list it, which is in JSON.
-        let checks = self.checks.iter().flat_map(|check| [&check.id, &check.name]);
+        // Measure each string as JSON, because that is how the catalog lists it.
+        let labels = self.checks.iter().flat_map(|check| [&check.id, &check.name]);
         let paths = self.probes().filter_map(|probe| probe.path.as_ref());
         let meta = self.meta.as_map().iter().flat_map(|(key, value)| [key, value]);
-        let texts = checks.chain([&self.id]).chain(paths).chain(meta).chain(self.tags.iter());
+        let texts = labels.chain([&self.id]).chain(paths).chain(meta).chain(self.tags.iter());
         let bytes: usize = texts.map(|text| json_bytes(text).saturating_add(STRING_BYTES)).sum();
         if bytes > INSTANCE_BYTES_MAX { Err(InstanceError::TooLarge) } else { Ok(self) }
     }

@@ -76,7 +76,7 @@ pub enum ProxyHeader {
 }
 
 impl Balancers {
-    /// Parses a list of `NETWORK=MECHANISM`.
+    /// Parses a list of `NETWORK=MECHANISM` entries, whose networks must not overlap.
     pub fn parse(texts: &[String]) -> Result<Self, BalancerError> {
         if texts.len() > BALANCERS_MAX {
             return Err(BalancerError::TooMany);
@@ -91,7 +91,8 @@ impl Balancers {
             };
 
             let network = Network::parse(network).or(Err(BalancerError::Form))?;
-            // A listed address is trusted to say who the client is.
+            // A listed address is trusted to say who the client is, so listing every address would
+            // let any client claim to be another.
             if network.is_everything() {
                 return Err(BalancerError::Everyone(network));
             }

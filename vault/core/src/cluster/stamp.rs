@@ -104,30 +104,32 @@ impl Stamper {
         is_recent(reading, local.steady_ns).then_some(ClockOffset { ahead_ns, within_ns })
     }
 
-    /// Returns the current times, given the local clocks.
+    /// Returns the current times, given the local clocks. The stamp advances with the steady clock,
+    /// and jumps forward only to a time that the voters' clocks support.
     pub fn times(&mut self, local: ClockReading) -> Times {
-        let course = self.extrapolated_time(local.steady_ns);
+        let expected = self.extrapolated_time(local.steady_ns);
         let clocks = self.voters_clocks(local);
         let voters = self.other_voters.len().saturating_add(self.is_voter.into());
 
         // The cluster's time never goes back, so it slows down while most clocks are behind it.
-        let behind_count = clocks.partition_point(|clock| *clock < course);
-        self.set_slowed(behind_count > voters / 2, ClockReading { wall: course, ..local });
+        let behind_count = clocks.partition_point(|clock| *clock < expected);
+        self.set_slowed(behind_count > voters / 2, ClockReading { wall: expected, ..local });
 
         // The latest time that a majority of the clocks has reached, if that many are known.
         let reached = clocks.iter().rev().nth(voters / 2).copied();
+        // The time to jump forward to, if any.
         let target = match reached {
             // No cluster has been created yet, or this manager has not received its state.
             _ if self.last.wall == Timestamp::default() => Some(local.wall),
             Some(_) if !self.has_resumed => resumed_at(&clocks, self.last.wall),
-            Some(_) if self.is_voter && voters == 1 => self.single_voter_time(local, course),
+            Some(_) if self.is_voter && voters == 1 => self.single_voter_time(local, expected),
             reached => reached,
         };
         let stamp = match target {
             // Prefer the local clock when it agrees, because the others are only approximate.
-            Some(time) if is_near(time, local.wall) => course.max(local.wall),
-            Some(time) => course.max(time),
-            None => course,
+            Some(time) if is_near(time, local.wall) => expected.max(local.wall),
+            Some(time) => expected.max(time),
+            None => expected,
         };
 
         // After a restart, the length of the outage is unknown until enough clocks are known.
@@ -168,8 +170,8 @@ impl Stamper {
 
     /// Returns the local time, unless it has just jumped forward. A lone voter has no one to ask,
     /// so it waits to see whether the jump is corrected.
-    fn single_voter_time(&mut self, local: ClockReading, course: Timestamp) -> Option<Timestamp> {
-        if local.wall.since(course) > STAMP_AHEAD_NS {
+    fn single_voter_time(&mut self, local: ClockReading, expected: Timestamp) -> Option<Timestamp> {
+        if local.wall.since(expected) > STAMP_AHEAD_NS {
             let same_jump = self.jump.filter(|jump| is_near(jump.at(local.steady_ns), local.wall));
             let jump = self.jump.insert(same_jump.unwrap_or(local));
             if local.steady_ns.saturating_sub(jump.steady_ns) < CLOCK_JUMP_SETTLE_NS {

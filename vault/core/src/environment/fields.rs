@@ -63,7 +63,8 @@ impl TaskSpec {
     }
 
     /// Returns the variables that come from the fields of a grant's JSON `object`, along with the
-    /// fields that had to be left out.
+    /// fields that had to be left out. An unusable name only leaves its field out, whereas an
+    /// unusable value is an error.
     pub fn field_variables(
         &self,
         grant: &Grant,
@@ -75,13 +76,14 @@ impl TaskSpec {
 
         // If the set of variables is fixed, a field that was added later must not extend it.
         if !environment.fixed_names.is_empty() {
-            let fixed = environment.field_sources.get(&grant.object);
+            let accepted = environment.field_sources.get(&grant.object);
             fields.retain(|(name, _)| {
-                fixed.is_some_and(|fixed| fixed.contains(&FieldDigest::of(grant.object, name)))
+                accepted.is_some_and(|set| set.contains(&FieldDigest::of(grant.object, name)))
             });
         }
 
-        // Of `API_KEY` and `api-key`, the one that needs no conversion wins.
+        // `API_KEY` and `api-key` give the same variable, and the first one wins. Sort the names
+        // that need no conversion to the front.
         fields.sort_by_key(|(name, _)| VariableName::parse(name).is_err());
 
         let mut result = FieldVariables::default();

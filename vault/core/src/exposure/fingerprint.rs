@@ -86,6 +86,7 @@ fn compute(key: &[u8], id: ObjectId, is_object: bool, value: &Plaintext) -> Vec<
 
     let fields =
         if is_object { fields::split(value.expose()).unwrap_or_default() } else { Vec::new() };
+    // Empty values, booleans and nulls cannot be credentials.
     let mut private = fields.iter().filter(|(name, value)| {
         !PUBLIC_FIELDS.iter().any(|public| public.eq_ignore_ascii_case(name))
             && !matches!(value.expose(), b"" | b"true" | b"false" | b"null")
@@ -95,7 +96,8 @@ fn compute(key: &[u8], id: ObjectId, is_object: bool, value: &Plaintext) -> Vec<
     }
 
     if private.next().is_some() {
-        // Assume that the remaining fields never change.
+        // There are too many fields to follow. A constant fingerprint stands for the rest, so they
+        // count as unchanged in every version.
         add(Fingerprint::FIELD, b"");
     }
 

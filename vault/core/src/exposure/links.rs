@@ -204,24 +204,26 @@ impl Links {
 }
 
 impl Ledger {
-    /// Makes room in two stages: the oldest exact links become broader, and then the oldest of
-    /// those lose their party.
+    /// Makes room in two stages. First, the oldest exact links are widened and merged. Then, if
+    /// there are too many merged links, the oldest of those are attributed to `Party::Anyone`.
     fn merge_oldest(&mut self, team: &Names) {
-        let ends = self.exact.iter().filter_map(|(link, spans)| Some((spans.last()?.until, link)));
-        for link in oldest_quarter(ends, LEDGER_LINKS_MAX) {
+        let exact = self.exact.iter().filter_map(|(link, spans)| Some((spans.last()?.until, link)));
+        for link in oldest_quarter(exact, LEDGER_LINKS_MAX) {
             let (party, target) = &link;
             for span in self.exact.remove(&link).unwrap_or_default() {
                 self.add_merged((party.widened(), target.widened(team)), span);
             }
         }
 
-        // The links of workloads are grants, which the number of secrets already bounds.
+        // Skip the links of workloads. They are grants, which the number of secrets already bounds.
         let named = self.merged.iter().filter(|((party, _), _)| party.workload().is_none());
-        let ends = named.map(|(link, span)| (span.until, link));
-        for link in oldest_quarter(ends, LEDGER_MERGED_LINKS_MAX) {
+        let merged = named.map(|(link, span)| (span.until, link));
+        for link in oldest_quarter(merged, LEDGER_MERGED_LINKS_MAX) {
             let Some(span) = self.merged.remove(&link) else { continue };
             let (party, target) = link;
-            // Drop a token's link. A report on a forgotten token fails, so it cannot be incomplete.
+
+            // A token's link can simply be dropped: a report on a forgotten token fails, rather
+            // than showing too little.
             if matches!(party, Party::Token(_)) {
                 continue;
             }

@@ -80,7 +80,8 @@ impl Sighting {
 }
 
 impl Sightings {
-    /// Notes that `after` replaces `before`, and updates the tenures of its versions.
+    /// Notes that `after` replaces `before`, and updates the tenures of its versions. `before` is
+    /// `None` for a secret that is new or comes back from the trash.
     pub(crate) fn update(&mut self, before: Option<&Secret>, after: &mut Secret, now: Timestamp) {
         let is_renamed = before.is_some_and(|before| before.name != after.name);
         // The versions that tasks get from now on.
@@ -91,6 +92,7 @@ impl Sightings {
             if is_new {
                 self.count(version);
             }
+            // A tenure covers one name, so a rename starts a new one.
             if is_new || is_renamed {
                 version.tenure = Tenure { since: now, current: None };
             }

@@ -78,7 +78,8 @@ pub fn full_limits(state: &State) -> Vec<FullLimit> {
             "bindings",
             policy.bindings().filter(|binding| now < binding.until).count(),
             BINDINGS_MAX,
-            "find unused ones with 'coffer access ls', then run: coffer access revoke IDENTITY ROLE NAMES",
+            "find unused ones with 'coffer access ls', then run: \
+             coffer access revoke IDENTITY ROLE NAMES",
         ),
         FullLimit::check(
             "identities",

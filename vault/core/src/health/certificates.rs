@@ -1,6 +1,6 @@
 //! Warnings about workload certificates and their CA.
 
-use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, truncated_list};
+use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, first_and_list, truncated_list};
 use crate::state::CertificateProblems;
 use crate::time::format_approximate_duration;
 
@@ -18,8 +18,7 @@ pub fn local_expiry_warning(holders: &[String]) -> Option<Warning> {
 
 /// Adds the warnings. None is urgent, because the cluster itself does not use these certificates.
 pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) {
-    if let Some(first) = problems.failing.first() {
-        let list = truncated_list(&problems.failing, SERVICES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.failing, SERVICES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("certificates for these services are not being renewed or reloaded: {list}"),
             format!("see why, and when they expire: coffer cert ps {first}"),
@@ -78,7 +77,8 @@ fn warn_about_authority(problems: &CertificateProblems, warnings: &mut Vec<Warni
     if problems.is_ca_exposed {
         warnings.push(Warning::advisory(
             "anyone with a former manager's disk can sign certificates for workloads",
-            "complete a rotation (coffer cert ca rotate --root), or import a new CA and have the old one revoked",
+            "complete a rotation (coffer cert ca rotate --root), \
+             or import a new CA and have the old one revoked",
             Topic::for_cluster("workload-ca-exposed"),
         ));
     }
@@ -94,8 +94,7 @@ fn warn_about_authority(problems: &CertificateProblems, warnings: &mut Vec<Warni
 
 fn warn_about_acme_keys(problems: &CertificateProblems, warnings: &mut Vec<Warning>) {
     let revoked: Vec<_> = problems.revoked_keys.iter().map(|(_, id)| id.to_string()).collect();
-    if let Some(first) = revoked.first() {
-        let list = truncated_list(&revoked, CERTIFICATES_SHOWN);
+    if let Some((first, list)) = first_and_list(&revoked, CERTIFICATES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("these ACME keys were revoked or removed, but their certificates are still valid: {list}"),
             format!("give your own clients a new key, and then run: coffer cert revoke --requester 'acme {first}'"),
@@ -104,8 +103,7 @@ fn warn_about_acme_keys(problems: &CertificateProblems, warnings: &mut Vec<Warni
     }
 
     let restored: Vec<_> = problems.restored_keys.iter().map(|(_, id)| id.to_string()).collect();
-    if let Some(first) = restored.first() {
-        let list = truncated_list(&restored, CERTIFICATES_SHOWN);
+    if let Some((first, list)) = first_and_list(&restored, CERTIFICATES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("these ACME keys are suspended since the restore, so their clients cannot renew: {list}"),
             format!("remove those that you had removed or revoked (coffer cert acme ls), and resume the others: coffer cert acme resume {first}"),

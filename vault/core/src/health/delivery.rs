@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Topic, Warning, truncated_list};
+use super::{Topic, Warning, first_and_list, truncated_list};
 use crate::secret::Class;
 use crate::state::{DeliveryProblems, HolderProblem};
 use crate::words::quoted;
@@ -49,8 +49,7 @@ fn warn_about_rotations(problems: &DeliveryProblems, warnings: &mut Vec<Warning>
         ));
     }
 
-    if let Some(first) = problems.slow_to_stop.first() {
-        let list = truncated_list(&problems.slow_to_stop, NAMES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.slow_to_stop, NAMES_SHOWN) {
         warnings.push(Warning::advisory(
             format!(
                 "these services have tasks that are still running after being told to stop: {list}"
@@ -62,8 +61,7 @@ fn warn_about_rotations(problems: &DeliveryProblems, warnings: &mut Vec<Warning>
         ));
     }
 
-    if let Some(first) = problems.failed_restarts.first() {
-        let list = truncated_list(&problems.failed_restarts, NAMES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.failed_restarts, NAMES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("a failure has paused the restarts after a rotation for these volumes: {list}"),
             format!(
@@ -212,8 +210,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         ));
     }
 
-    if let Some(first) = problems.claimed_twice.first() {
-        let list = truncated_list(&problems.claimed_twice, NAMES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.claimed_twice, NAMES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("a second machine has the key of these restored nodes: {list}"),
             format!("unless a join was interrupted, treat their secrets as stolen; give the real machine a new token: coffer node reenroll {first}"),
@@ -234,8 +231,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
 
 /// Warns about volumes that are misplaced, outdated or incomplete.
 fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
-    if let Some(first) = problems.unplaced_volumes.first() {
-        let list = truncated_list(&problems.unplaced_volumes, NAMES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.unplaced_volumes, NAMES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("these volumes are placed on no node: {list}"),
             format!("label or confirm a node so that it matches, or run: coffer volume update --node NODE {first}"),
@@ -243,8 +239,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         ));
     }
 
-    if let Some(first) = problems.failed_volumes.first() {
-        let list = truncated_list(&problems.failed_volumes, NAMES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.failed_volumes, NAMES_SHOWN) {
         // The error is missing if the caller may not read the volume.
         let reported = problems.volume_errors.iter().find(|(volume, _)| volume == first);
         let error = reported.map_or_default(|(_, error)| format!(". {error}"));
@@ -255,8 +250,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         ));
     }
 
-    if let Some(first) = problems.retained_volumes.first() {
-        let list = truncated_list(&problems.retained_volumes, NAMES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.retained_volumes, NAMES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("nodes outside their placement still hold these volumes: {list}"),
             format!("remove the holders there (coffer volume ps {first}), or take the files away: coffer volume evict {first} NODE"),
@@ -267,8 +261,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
     for (kind, names) in
         [("volume", &problems.incomplete_volumes), ("service", &problems.incomplete_services)]
     {
-        let Some(first) = names.first() else { continue };
-        let list = truncated_list(names, NAMES_SHOWN);
+        let Some((first, list)) = first_and_list(names, NAMES_SHOWN) else { continue };
         warnings.push(Warning::advisory(
             format!("these {kind}s do not get everything in their folders or fields: {list}"),
             format!("see what is missing, and why: coffer {kind} inspect --pretty {first}"),
@@ -276,8 +269,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         ));
     }
 
-    if let Some(first) = problems.unused_variables.first() {
-        let list = truncated_list(&problems.unused_variables, NAMES_SHOWN);
+    if let Some((first, list)) = first_and_list(&problems.unused_variables, NAMES_SHOWN) {
         warnings.push(Warning::advisory(
             format!("containers started without the variables of these volumes: {list}"),
             format!("see which, and what to add: coffer volume ps {first}"),

@@ -51,6 +51,7 @@ pub(super) fn warn_about_state_mismatch(facts: &HealthFacts, warnings: &mut Vec<
         return;
     }
 
+    // The managers within each group agree. At most one group can hold a majority of the voters.
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
     let (majority, minorities): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| {
         has_majority(group.iter().filter(|manager| manager.is_voter).count(), voters)

@@ -50,7 +50,8 @@ impl State {
             });
         }
 
-        // Remind only those who may remove nodes. That permission is not limited to names.
+        // Remind only those who may remove nodes. That permission does not depend on a node's name,
+        // so the name that is checked is empty.
         for (id, node) in &self.exposure().removed_nodes {
             let is_recent = now.since(node.at) < REMINDER_NS;
             if node.is_suspect && is_recent && permissions.may(Verb::Remove, Kind::Node, "") {

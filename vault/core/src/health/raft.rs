@@ -40,6 +40,7 @@ pub(super) fn warn_about_consensus(facts: &HealthFacts, warnings: &mut Vec<Warni
             "use another manager or --stale; if this persists, check this manager's disk and network",
             Topic::for_manager("reads-failing", name),
         )),
+        // The remaining warnings explain why there is no leader.
         Some(Exclusion::Removed(_) | Exclusion::OldDisk(_)) | None if facts.has_leader => {}
         Some(Exclusion::OldDisk(addr)) => warnings.push(Warning::urgent(
             format!("this manager has to rejoin: its disk is an old copy, which lacks keys that the manager at {addr} knows"),
@@ -76,6 +77,7 @@ fn describe_missing_managers(hostnames: &[String]) -> String {
 
 /// Warns about managers that are down or behind, and about the managers as a group.
 pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    // Election timeouts can differ, so judge every manager's silence by the longest one.
     let longest_timeout =
         facts.managers.iter().filter_map(|manager| manager.election_timeout).max();
 
@@ -100,7 +102,7 @@ pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warnin
                 ),
                 Topic::for_manager("manager-unreachable", name),
             ));
-        } else if manager.is_voter && manager.stuck_ms >= Some(STUCK_MS) {
+        } else if manager.is_voter && manager.stuck_ms.is_some_and(|ms| ms >= STUCK_MS) {
             warnings.push(Warning::urgent(
                 format!("manager {name} responds, but is not catching up with the leader"),
                 format!("check the cofferd log on {name} and on the leader, and the disk and network of both"),

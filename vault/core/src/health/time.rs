@@ -18,7 +18,7 @@ pub struct TimeFacts {
 pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
     let offset_ns = facts.median.map_or(0, |median| facts.now.distance(median));
     let is_wrong = offset_ns > CLOCK_WRONG_NS;
-    let is_ahead = is_wrong && facts.median < Some(facts.now);
+    let is_ahead = is_wrong && facts.median.is_some_and(|median| median < facts.now);
 
     if is_wrong {
         let offset = format_approximate_duration(offset_ns / 1_000_000_000);

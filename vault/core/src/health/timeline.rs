@@ -72,7 +72,8 @@ struct HeldCertificates<'a> {
 }
 
 impl Timeline {
-    /// Collects the certificates in use. It visits every node, task and record.
+    /// Collects the certificates in use that the caller may see, in order of expiry. This is
+    /// costly, because it visits every node, task and record.
     pub fn of(
         state: &State,
         permissions: &Permissions,
@@ -99,8 +100,8 @@ impl Timeline {
             let StoredCertificate { class, name, validity } = certificate;
             if permissions.may(Verb::See, *class, name) {
                 let needs_attention = now_secs > certificate.late_secs();
-                let basic = entry(TimelineKind::Stored, name, &certificate.object(), *validity);
-                timeline.entries.push(TimelineEntry { needs_attention, ..basic });
+                let base = entry(TimelineKind::Stored, name, &certificate.object(), *validity);
+                timeline.entries.push(TimelineEntry { needs_attention, ..base });
             }
         }
 
@@ -204,6 +205,7 @@ impl Timeline {
         let mut acme = BTreeMap::new();
         let mut manual = BTreeMap::new();
 
+        // Without a cursor, `after` yields every record.
         for record in state.workload().records.after(None) {
             let latest = match record.request.requester {
                 Requester::Acme { .. } => &mut acme,

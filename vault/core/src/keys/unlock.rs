@@ -36,19 +36,19 @@ impl UnlockKey {
         }
 
         // This decodes by hand, so that no table is indexed with a secret digit and no copy of the
-        // key is left behind. `pending` holds the `bits` bits that do not fill a byte yet.
+        // key is left behind. Each digit adds six bits to `pending`, until they fill a byte.
         let mut key = Box::new(Zeroizing::new([0; KEY_BYTES]));
         let mut pending = 0_u32;
-        let mut bits = 0_u32;
-        let mut out = key.iter_mut();
+        let mut pending_bits = 0_u32;
+        let mut key_bytes = key.iter_mut();
         for digit in digits {
             pending = (pending << 6) | decode_digit(*digit).ok_or(KeyTextError)?;
-            bits = bits.saturating_add(6);
-            if bits >= 8 {
-                bits = bits.saturating_sub(8);
-                let byte = out.next().ok_or(KeyTextError)?;
-                *byte = u8::try_from((pending >> bits) & 0xff).map_err(|_| KeyTextError)?;
-                pending &= (1_u32 << bits).wrapping_sub(1);
+            pending_bits = pending_bits.saturating_add(6);
+            if pending_bits >= 8 {
+                pending_bits = pending_bits.saturating_sub(8);
+                let byte = key_bytes.next().ok_or(KeyTextError)?;
+                *byte = u8::try_from((pending >> pending_bits) & 0xff).map_err(|_| KeyTextError)?;
+                pending &= (1_u32 << pending_bits).wrapping_sub(1);
             }
         }
 
@@ -65,16 +65,16 @@ impl UnlockKey {
         let mut text = Zeroizing::new(String::with_capacity(64));
         text.push_str("SWMKEY-1-");
         let mut pending = 0_u32;
-        let mut bits = 0_u32;
+        let mut pending_bits = 0_u32;
         for byte in self.0.iter() {
             pending = (pending << 8) | u32::from(*byte);
-            bits = bits.saturating_add(8);
-            while bits >= 6 {
-                bits = bits.saturating_sub(6);
-                text.push(encode_digit(pending >> bits));
+            pending_bits = pending_bits.saturating_add(8);
+            while pending_bits >= 6 {
+                pending_bits = pending_bits.saturating_sub(6);
+                text.push(encode_digit(pending >> pending_bits));
             }
         }
-        text.push(encode_digit(pending << 6_u32.saturating_sub(bits)));
+        text.push(encode_digit(pending << 6_u32.saturating_sub(pending_bits)));
         pending.zeroize();
         text
     }
