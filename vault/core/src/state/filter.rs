@@ -44,7 +44,7 @@ pub struct Filters {
 }
 
 impl Filters {
-    /// Parses `key=value` pairs.
+    /// Parses the `key=value` filters of a request to list secrets or configs.
     pub fn parse<'a>(
         class: Class,
         pairs: impl ExactSizeIterator<Item = (&'a str, &'a str)>,
@@ -70,7 +70,7 @@ impl Filters {
                 }
                 ("search", _) => filters.add_search(value)?,
                 ("label", _) => filters.labels.push(match value.split_once('=') {
-                    Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
+                    Some((label, required)) => (label.to_owned(), Some(required.to_owned())),
                     None => (value.to_owned(), None),
                 }),
                 _ => return Err(FilterError::Unknown(key.to_owned())),

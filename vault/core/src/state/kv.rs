@@ -44,21 +44,21 @@ impl State {
             KvAction::Unmount(name, _) => return vec![name.permission(Verb::Remove)],
         };
         let by_name = |verb| RequiredPermission::new(verb, Kind::Secret, key.name.shared());
-        let mut needs = vec![by_name(verb)];
+        let mut required = vec![by_name(verb)];
 
         if let KvAction::Put(put) = action {
-            needs.extend(self.needs_to_switch(Class::Secret, [key.id].into_iter()));
+            required.extend(self.needs_to_switch(Class::Secret, [key.id].into_iter()));
             // Importing a version as deleted or destroyed amounts to removing it.
             if put.origin.is_some_and(|origin| origin.is_destroyed || origin.deleted_at.is_some()) {
-                needs.push(by_name(Verb::Remove));
+                required.push(by_name(Verb::Remove));
             }
         } else {
-            needs.extend(self.need_for_api_secret(key.id));
+            required.extend(self.need_for_api_secret(key.id));
         }
 
         // The permission by name replaces the one by ID.
-        needs.retain(|need| need.id != Some(key.id));
-        needs
+        required.retain(|permission| permission.id != Some(key.id));
+        required
     }
 
     /// Returns the memory that an action adds.

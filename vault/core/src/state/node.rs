@@ -109,16 +109,16 @@ impl State {
 
     /// Restores the identity of a worker that lost its files, or whose cluster was restored. Its
     /// old credentials stop working.
-    fn readmit_node(&mut self, stamp: &mut Stamp, id: NodeId, node: Node) -> ActionResult {
-        let before = match self.dormant_record(id) {
+    fn readmit_node(&mut self, stamp: &mut Stamp, id: NodeId, joining: Node) -> ActionResult {
+        let existing = match self.dormant_record(id) {
             Some(dormant) => dormant,
             None => self.require_node(id)?,
         };
-        if before.role == Role::Manager {
+        if existing.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
         }
 
-        self.redeem_token(stamp, id, &node)?;
+        self.redeem_token(stamp, id, &joining)?;
 
         if let Some(record) = self.restore.nodes.get_mut(&id) {
             // This is now the only claim, which also settles any dispute over the record.
@@ -129,21 +129,21 @@ impl State {
 
         // Revoke first, or the new certificate would be revoked with the old ones.
         self.revoke_certificates(stamp.at, id, None);
-        self.record_issued(stamp.at, &node.certificate);
+        self.record_issued(stamp.at, &joining.certificate);
 
         // Keep what operators have set, such as labels, and replace the credentials.
-        let returned = Node {
+        let readmitted = Node {
             status: NodeStatus::Down,
-            level: node.level,
-            pins: node.pins,
-            certificate: node.certificate,
-            certificate_expiry_secs: node.certificate_expiry_secs,
-            token: node.token,
-            engine: node.engine,
-            trust: node.trust,
-            ..before
+            level: joining.level,
+            pins: joining.pins,
+            certificate: joining.certificate,
+            certificate_expiry_secs: joining.certificate_expiry_secs,
+            token: joining.token,
+            engine: joining.engine,
+            trust: joining.trust,
+            ..existing
         };
-        self.change_node(stamp, returned);
+        self.change_node(stamp, readmitted);
 
         self.workload_index = stamp.index;
         Ok(Outcome::Created(vec![id.object()]))
@@ -205,7 +205,7 @@ impl State {
         self.refuse_signer(issued.issuer)?;
         let pins = pins_after_renewal(&node, issued.pin, proven_key)?;
 
-        // This needs the expiry of the old certificate.
+        // Do this before updating the node, because it needs the old certificate's expiry.
         self.detect_cluster_downtime(stamp.at, &node);
         self.record_issued(stamp.at, &issued.certificate);
 
@@ -213,6 +213,7 @@ impl State {
         node.certificate = issued.certificate;
         node.certificate_expiry_secs = issued.expiry_secs;
         node.engine = node.engine.map(|_| Engine { request: issued.request });
+        // A node that has a Raft peer key must replace it whenever its certificate is renewed.
         node.raft_peer.is_key_due = node.raft_peer.peer_key.is_some();
         node.trust.issuer = issued.issuer;
         node.trust.renewal_requested_secs = None;

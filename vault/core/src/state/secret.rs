@@ -105,10 +105,11 @@ impl SecretTable {
             self.canaries.remove(&object.id);
         }
 
-        // Both records may have the same entry in `expiring`, so remove the old one first.
+        // The old and new records may have the same entry in `expiring`. `subtract_from_totals`
+        // removes the old one's, so it must run before the new one's is added.
         let object = Arc::new(object);
-        if let Some(before) = self.table.insert(object.id, Arc::clone(&object)) {
-            self.subtract_from_totals(&before);
+        if let Some(previous) = self.table.insert(object.id, Arc::clone(&object)) {
+            self.subtract_from_totals(&previous);
         }
         self.expiring.insert(&object);
     }
@@ -290,6 +291,7 @@ impl State {
         let mut changed = Vec::new();
         for version in versions {
             let object = values.get(version.id)?;
+            // `expected` makes the write a check-and-set.
             if version.expected.is_some_and(|index| index != object.meta.version_index) {
                 return Err(Refusal::OutOfSequence);
             }
@@ -308,7 +310,8 @@ impl State {
         Ok(Outcome::Rotated(rotated))
     }
 
-    /// Returns a copy of the object with the new version added.
+    /// Returns a copy of the object with the new version added as current or pending, and without
+    /// the old versions that it no longer keeps. The caller stores the copy.
     pub(super) fn with_version(
         &self,
         stamp: &Stamp,
@@ -404,14 +407,14 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Aborts each object's canary, or returns it to an earlier version. `to` has the version for
-    /// each ID, or is empty if the caller named none.
+    /// Aborts each object's canary, or returns it to an earlier version. `target_versions` has the
+    /// version for each ID, or is empty if the caller named none.
     pub(super) fn rollback_secrets(
         &mut self,
         stamp: &mut Stamp,
         class: Class,
         ids: Vec<ObjectId>,
-        to: &[u32],
+        target_versions: &[u32],
     ) -> ActionResult {
         let values = self.values(class);
         reject_duplicate_ids(values, ids.iter().copied())?;
@@ -421,7 +424,7 @@ impl State {
         for (position, id) in ids.into_iter().enumerate() {
             let before = values.get(id)?;
             before.refuse_during_round()?;
-            let step = self.plan_rollback(class, before, to.get(position).copied())?;
+            let step = self.plan_rollback(class, before, target_versions.get(position).copied())?;
             // Aborting a canary keeps the current version, so it works even if that is deleted.
             if !step.was_canary {
                 self.refuse_deleted(before, step.to, stamp.at)?;
@@ -584,7 +587,7 @@ impl State {
                 let Ok(cluster) = self.cluster_mut() else { return };
                 replace_if_older(cluster.root_key_mut(generation), sealed);
             }
-            // This does not say which root's key it is.
+            // Without a generation, this could be the key of either root, so skip it.
             SealedAt::Own(Kind::RootKey) => {}
             SealedAt::Own(kind) => {
                 let Ok(cluster) = self.cluster_mut() else { return };
@@ -595,10 +598,11 @@ impl State {
                 replace_if_older(key.map(|key| &mut key.sealed), sealed);
             }
             SealedAt::Version(class, id, number) => {
-                let Some(object) = self.of_class(class).get(id) else {
+                let Some(stored) = self.of_class(class).get(id) else {
+                    // The secret may be in the trash.
                     return self.reseal_deleted(id, number, sealed);
                 };
-                let mut object = Secret::clone(object);
+                let mut object = Secret::clone(stored);
                 let version = object.versions.iter_mut().find(|version| version.number == number);
                 if replace_if_older(version.map(|version| &mut version.sealed), sealed) {
                     self.values_mut(class).insert(object);

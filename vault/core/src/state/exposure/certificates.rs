@@ -50,6 +50,7 @@ impl State {
         for record in self.workload.records.after(None) {
             let request = &record.request;
             // A certificate is listed under its service, or else under the caller who owns it.
+            // An ACME key is an account too, but its certificates go under its owner.
             let (requester, scope) = match request.account() {
                 Some(service) if request.requester.service().is_some() => {
                     (service, request.scope())

@@ -89,7 +89,7 @@ impl State {
         if let Subject::Node(id) = subject {
             let tokens = self.tokens_on_host(*id, now).into_iter();
             let reason = "the node joined with it";
-            return tokens.map(|id| Leftover::of_join_token(id, reason.to_owned())).collect();
+            return tokens.map(|token| Leftover::of_join_token(token, reason.to_owned())).collect();
         }
 
         let mut leftovers = self.leftovers_under_any_name(subject, now);
@@ -318,7 +318,8 @@ impl State {
         Some(RotationAction::Change(id, RotationChange::Set(schedule)))
     }
 
-    /// Replaces a case's subject with the caller among the authors of something.
+    /// Replaces a case's subject with the caller among the authors of the creation that `key`
+    /// identifies.
     pub(super) fn adopt(
         &mut self,
         stamp: &mut Stamp,
@@ -332,7 +333,8 @@ impl State {
             return Err(invalid(text));
         };
 
-        // The subject may once have given the caller some access.
+        // The subject may once have given the caller some access. It must not become an author
+        // again as the caller's sponsor.
         if let Some(caller) = &mut stamp.caller {
             caller.sponsors =
                 caller.sponsors.iter().filter(|name| !names.contains(*name)).cloned().collect();
@@ -348,15 +350,19 @@ impl State {
                 self.adopt_delegation(stamp, &name, &delegation);
             }
             Creation::AcmeKey(id) => {
-                let mut key = ExternalKey::clone(self.acme.key(id).expect("it was just found"));
-                if !key.is_authorized(&self.policy, stamp.at) {
+                let stored = self.acme.key(id).expect("it was just found");
+                if !stored.is_authorized(&self.policy, stamp.at) {
                     return Err(invalid(format!(
-                        "ACME key {id} depends on its creator's permissions. Create another, and run: coffer cert acme rm {id}"
+                        "ACME key {id} depends on its creator's permissions. Create another, and \
+                         run: coffer cert acme rm {id}"
                     )));
                 }
-                key.origin.authors.retain(|name| !names.contains(name));
-                add_authors(&mut key.origin.authors, stamp.caller.iter().flat_map(Author::names));
-                Arc::make_mut(&mut self.acme).put_key(ExternalKey { block: None, ..key });
+
+                let mut adopted = ExternalKey { block: None, ..ExternalKey::clone(stored) };
+                let authors = &mut adopted.origin.authors;
+                authors.retain(|name| !names.contains(name));
+                add_authors(authors, stamp.caller.iter().flat_map(Author::names));
+                Arc::make_mut(&mut self.acme).put_key(adopted);
             }
             Creation::JoinToken(id) => {
                 return Err(invalid(format!(

@@ -272,7 +272,8 @@ fn stores_everything(node: &Node) -> bool {
     node.role == Role::Manager || node.raft_id.is_some()
 }
 
-/// Returns the links of an identity or group, and those of whoever can log in as it.
+/// Returns the links of an identity or group, and those of whoever can log in as it. A suspended
+/// identity has none.
 fn identity_links(policy: &Policy, name: &IdentityName) -> LinkSet {
     let identity = policy.identity(name.as_str());
     let mut links = LinkSet::new();
@@ -289,6 +290,7 @@ fn identity_links(policy: &Policy, name: &IdentityName) -> LinkSet {
 
     let party = Party::Identity(name.clone());
     // Every role that writes secrets also reads them, so this covers the values that it wrote.
+    // Managing nodes counts too, because it is part of the permission to add workers.
     for binding in policy.bindings_of(name.as_str()) {
         if binding.role.obtains_secrets() || binding.allows(Verb::Write, Kind::Node, "") {
             add(&party, Target::Names(binding.names.clone(), Some(binding.role)), binding.until);

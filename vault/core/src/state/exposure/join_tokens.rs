@@ -45,7 +45,8 @@ impl State {
         self.is_member(id) || replaced_at <= removed_at
     }
 
-    /// Says what a case would do to a node's join tokens, and which other nodes share each of them.
+    /// Returns a phrase for each join token that a case on a node would revoke or replace, with
+    /// the other workers that joined with it. The list is empty for any other subject.
     pub fn join_token_cuts(&self, subject: &Subject, now: Timestamp) -> Vec<String> {
         let Subject::Node(id) = *subject else { return Vec::new() };
 
@@ -62,9 +63,8 @@ impl State {
                 None => "replaces the default join token for workers".to_owned(),
             };
 
-            let sharers = self.nodes().filter(|node| {
-                node.id != id && node.raft_id.is_none() && self.has_joined_with(node.id, token)
-            });
+            let other_workers = self.nodes().filter(|node| node.id != id && node.raft_id.is_none());
+            let sharers = other_workers.filter(|node| self.has_joined_with(node.id, token));
             let names: Vec<_> = sharers.map(|node| self.node_name(node.id)).collect();
             if names.is_empty() {
                 cuts.push(cut);

@@ -34,13 +34,13 @@ impl State {
             let remedy = format!("coffer {}", command_for(key));
             let mut entry =
                 Entry::for_cluster(&format!("cluster:{key}"), ItemKind::Key, &reason, &remedy);
-            // The join tokens come before `Nodes` in the list, so `joinable_until` is final by
-            // then.
+            // `ClusterKey::ALL` lists the join tokens before `Nodes`, so `joinable_until` is final
+            // by the time that it is used.
             entry.exposed_until =
                 if key == ClusterKey::Nodes { span.until.max(joinable_until) } else { span.until };
 
-            let is_token = matches!(key, ClusterKey::ManagerToken | ClusterKey::WorkerToken);
-            if is_token {
+            let is_join_token = matches!(key, ClusterKey::ManagerToken | ClusterKey::WorkerToken);
+            if is_join_token {
                 joinable_until = joinable_until.max(replaced_at.unwrap_or(FOREVER));
                 entry.item.closed =
                     replaced_at.map(|at| Signature::of_coffer(at, "it was rotated"));
@@ -51,7 +51,7 @@ impl State {
             let is_reviewable = matches!(key, ClusterKey::Nodes | ClusterKey::Settings)
                 && entry.exposed_until <= now.max(self.clock);
             entry.item.state = match replaced_at {
-                Some(_) if is_token => ItemState::Disabled,
+                Some(_) if is_join_token => ItemState::Disabled,
                 Some(_) => ItemState::Replaced,
                 None if is_reviewable => ItemState::Active,
                 None => ItemState::Exposed,

@@ -56,13 +56,15 @@ pub(super) struct Route {
 }
 
 impl State {
-    /// Returns a subject's permissions and workloads. This is quick enough for `apply`.
+    /// Returns the permissions and workloads that a subject has had since a time. This is quick
+    /// enough for `apply`, because it leaves the workloads' grants to `Reach::add_grants`.
     pub(super) fn reach_without_grants(&self, subject: &Subject, since: Timestamp) -> Reach {
         let mut reach = Reach::default();
         let party = match subject {
             Subject::Identity(name) => Party::Identity(name.clone()),
             Subject::Token(id, _) => Party::Token(Arc::clone(id)),
             Subject::Node(id) => Party::Node(*id),
+            // A version has no links to follow. Treat it as a grant that has always existed.
             Subject::Version(id, number) => {
                 let reason = Reason::plain("the version that you named, or a copy of it");
                 let route = Route { span: Span::since(Timestamp::default()), reason };
@@ -144,6 +146,7 @@ impl Reach {
                 Target::Created(to) => {
                     next.push((to.clone(), route.toward(lasting, "made a login for", to)));
                 }
+                // A gift counts only once it has ended. Until then, a person can still adopt it.
                 Target::Gift(holder, gift) if period.until <= state.clock => {
                     next.extend(self.add_gift(holder, gift, route, lasting));
                 }
@@ -264,7 +267,8 @@ impl Reach {
         Some(Arc::new(Reason { text, is_unsure: true, ..Reason::clone(&route.reason) }))
     }
 
-    /// Returns the permissions and then the grants that lead to a place.
+    /// Returns the routes that may have led to a sighting's secret: first through permissions, and
+    /// then through grants. The caller checks whether their periods overlap.
     fn candidates(&self, sighting: &Sighting) -> Vec<Candidate<'_>> {
         let name = &*sighting.name;
         let period = sighting.span;
@@ -282,7 +286,8 @@ impl Reach {
         let prefixes = [folded.as_str()].into_iter().chain(parents).chain([""]);
 
         let mut candidates = Vec::new();
-        for (names, route) in prefixes.filter_map(|prefix| self.permissions.get(prefix)).flatten() {
+        let permissions = prefixes.filter_map(|prefix| self.permissions.get(prefix)).flatten();
+        for (names, route) in permissions {
             if names.covers(name) {
                 candidates.push(Candidate { route, period, doubt: None });
             }

@@ -109,16 +109,16 @@ impl State {
             entries.push(Entry::for_cluster("cluster:access", ItemKind::Access, &reason, &remedy));
         }
 
-        // Combine them with what the case has recorded, and keep the items that were not found
-        // again.
-        let mut stored: BTreeMap<_, _> = case.iter().flat_map(|case| &case.items).collect();
+        // Combine the entries with what the case has recorded, and keep the recorded items that
+        // were not found again.
+        let mut unmatched: BTreeMap<_, _> = case.iter().flat_map(|case| &case.items).collect();
         for entry in &mut entries {
-            if let Some(stored) = stored.remove(&entry.item.key) {
+            if let Some(stored) = unmatched.remove(&entry.item.key) {
                 merge_item(stored, entry);
             }
             normalize(&mut entry.item);
         }
-        entries.extend(stored.into_values().map(|item| self.vanished(item, now)));
+        entries.extend(unmatched.into_values().map(|item| self.vanished(item, now)));
 
         // Remedies refer to an open case by its number, and otherwise to the subject.
         let reference =
@@ -195,7 +195,8 @@ impl State {
         let is_finished = items.iter().all(|item| item.state.is_closed());
 
         let mut steps = if is_finished || case.is_by_team {
-            // Nothing can be left for later if the case closes, and a team's has no duplicates.
+            // Defer nothing: a case that closes gets no further update, and a team's case has no
+            // duplicates left in `items`.
             self.record_steps(case, &items, Duplicates::All)
         } else {
             self.record_steps(case, &items, duplicates)
@@ -290,12 +291,12 @@ impl State {
         Entry::new(Item { state, closed, ..item }, "")
     }
 
-    /// Brings an entry's state, holders and remedy up to date. `case` is how a command refers to
-    /// its case.
-    fn update_entry(&self, entry: &mut Entry, case: &str, now: Timestamp) {
+    /// Brings an entry's state, holders and remedy up to date. `reference` is how the remedy's
+    /// command names the case or subject.
+    fn update_entry(&self, entry: &mut Entry, reference: &str, now: Timestamp) {
         let item = &mut entry.item;
         if item.kind == ItemKind::Key && item.state == ItemState::Replaced {
-            entry.remedy = NextStep::Confirm.command(case, &item.key);
+            entry.remedy = NextStep::Confirm.command(reference, &item.key);
             entry.next_step = Some(NextStep::Confirm);
         }
 
@@ -305,7 +306,8 @@ impl State {
             item.scope = secret.name.shared();
         }
 
-        // A later round of the schedule must wait for its holders again.
+        // Forcing ends with the case's rounds, so that a later scheduled round waits for its
+        // holders again.
         item.is_forced &= self.is_rotating(item);
         entry.holders = self.exposed_holders(id, item);
         let state = self.assess(id, item, &entry.holders);
@@ -327,7 +329,7 @@ impl State {
         }
 
         let step = self.next_step(item);
-        entry.remedy = step.command(case, &quoted(&item.scope));
+        entry.remedy = step.command(reference, &quoted(&item.scope));
         entry.next_step = Some(step);
     }
 
@@ -370,6 +372,7 @@ impl Report {
 fn merge_item(stored: &Item, entry: &mut Entry) {
     let item = &mut entry.item;
     let has_new_version = item.versions.iter().any(|number| !stored.versions.contains(number));
+    // A new version may only repeat a value that the case has already recorded.
     let has_new_value = has_new_version
         && item.fingerprints.iter().any(|part| stored.fingerprints.binary_search(part).is_err());
 
@@ -398,6 +401,7 @@ fn merge_item(stored: &Item, entry: &mut Entry) {
         item.reason = Arc::clone(&stored.reason);
     }
 
+    // The stored versions are sorted, so this carries over the newest ones.
     item.versions.extend(stored.versions.iter().rev().take(ITEM_VERSIONS_MAX));
     item.fingerprints.extend(&stored.fingerprints);
     item.rounds_left = stored.rounds_left;

@@ -55,17 +55,19 @@ impl Permissions {
             return Ok(subject);
         }
 
-        // Identities and tokens were not searched without this permission, so do not deny that one
-        // exists.
+        // Without this permission, identities and tokens were not searched. Report the missing
+        // permission, because "not found" could be untrue.
         self.require_some(Verb::See, Kind::Access)?;
 
         let hint = state.exposure.gap.as_ref().map_or_default(|gap| {
             let gap = gap.describe();
             format!(". Note that {gap}. For an identity from that time, write identity:NAME")
         });
-        Err(RefusalKind::NotFound.with_message(format!(
-            "no identity, token or node with this name exists or is known to have had access. For a leaked value, write SECRET@current or SECRET@VERSION{hint}"
-        )).into())
+        let text = format!(
+            "no identity, token or node with this name exists or is known to have had access. For \
+             a leaked value, write SECRET@current or SECRET@VERSION{hint}"
+        );
+        Err(RefusalKind::NotFound.with_message(text).into())
     }
 
     /// Returns the visible identities, tokens and nodes that a reference could mean.
@@ -74,18 +76,19 @@ impl Permissions {
             Some((kind @ ("identity" | "token" | "node"), name)) => (Some(kind), name),
             Some(_) | None => (None, reference),
         };
-        let may_see_people = self.require_some(Verb::See, Kind::Access).is_ok();
+        let may_see_identities = self.require_some(Verb::See, Kind::Access).is_ok();
         let mut found = BTreeSet::new();
 
-        if may_see_people && matches!(kind, None | Some("identity")) {
-            // An identity may have existed only between a backup and its restore.
-            let is_assumed = kind.is_some() && state.exposure.gap.is_some();
-            let name =
-                IdentityName::parse(name).ok().filter(|name| is_assumed || state.remembers(name));
-            found.extend(name.map(Subject::Identity));
+        if may_see_identities && matches!(kind, None | Some("identity")) {
+            // An identity that existed only between a backup and its restore has left no trace, so
+            // after a restore, `identity:NAME` is accepted for any name.
+            let accepts_unknown = kind.is_some() && state.exposure.gap.is_some();
+            let parsed = IdentityName::parse(name).ok();
+            let identity = parsed.filter(|identity| accepts_unknown || state.remembers(identity));
+            found.extend(identity.map(Subject::Identity));
         }
 
-        if may_see_people && matches!(kind, None | Some("token")) {
+        if may_see_identities && matches!(kind, None | Some("token")) {
             let owner = state.token_identity(name);
             found.extend(owner.map(|owner| Subject::Token(name.into(), owner)));
         }
@@ -94,7 +97,7 @@ impl Permissions {
             // A node chooses its hostname, so `node:ID` must not match one that imitates the ID.
             let exact_id = kind.and_then(|_| NodeId::parse(name).ok());
             let ids =
-                state.nodes_matching(name).filter(|id| exact_id.is_none_or(|only| only == *id));
+                state.nodes_matching(name).filter(|id| exact_id.is_none_or(|exact| exact == *id));
             found.extend(ids.map(Subject::Node));
         }
         found

@@ -65,7 +65,8 @@ impl Leaked {
 }
 
 impl SecretItems {
-    /// Adds a version to the item that its `kind` and `reason` call for.
+    /// Adds a version to the secret's item for duplicates, for a restore's gap, or for ordinary
+    /// exposure, depending on `kind` and `reason`. Creates the item if necessary.
     fn add(
         &mut self,
         secret: &Secret,
@@ -93,9 +94,9 @@ impl SecretItems {
         }
         // The reason that is shown must not hide a doubt about another version.
         if has_doubt && !item.reason.is_unsure {
-            let reason = Arc::make_mut(&mut item.reason);
-            reason.text = format!("{} ({UNSURE} for some of these versions)", reason.text);
-            reason.is_unsure = true;
+            let shown = Arc::make_mut(&mut item.reason);
+            shown.text = format!("{} ({UNSURE} for some of these versions)", shown.text);
+            shown.is_unsure = true;
         }
 
         item.versions.push(number);
@@ -117,9 +118,9 @@ impl SecretItems {
             .partition(|(part, _)| part.is_portable());
 
         // Prefer a source that is more than a restore's gap, and then a match of the whole value.
-        let best =
+        let best_match =
             related.iter().min_by_key(|(part, source)| (source.reason.is_gap, !part.is_whole()));
-        if let Some((best, source)) = best {
+        if let Some((best, source)) = best_match {
             let matched: Vec<_> = related.iter().map(|(part, _)| *part).collect();
             // If the whole value leaked, so did each of its fields.
             let parts = if best.is_whole() { fingerprints } else { &matched };
@@ -217,8 +218,9 @@ impl State {
     fn lingering_versions<'a>(&'a self, secret: &'a Secret) -> impl Iterator<Item = Sighting> {
         let destroyed = &secret.lifecycle().destroyed;
         let mut numbers = BTreeSet::new();
-        // Skip the lookups for a secret that has only ever had one version.
-        if secret.next > 2 {
+        // Skip the lookups for a secret that has only ever had one version. Numbers start at 1.
+        let has_had_several_versions = secret.next > 2;
+        if has_had_several_versions {
             numbers.extend(self.held_counts(secret.id).map(|holder| holder.version));
             numbers.extend(self.consumed_versions(secret.id).map(|held| held.version));
         }
@@ -229,6 +231,7 @@ impl State {
                 numbers.insert(number);
             }
         }
+        // Keep only the versions that once existed, and no longer do.
         numbers.retain(|number| {
             (1..secret.next).contains(number) && secret.version(*number).is_none()
         });
@@ -255,7 +258,8 @@ impl State {
         own.map(|sighting| Arc::clone(&sighting.name)).chain([secret.name.shared()])
     }
 
-    /// Returns the state of a secret's item, apart from people's decisions.
+    /// Returns the state of the item for the secret `id`, ignoring any decision that a person has
+    /// recorded. `holders` are those of the item's versions.
     pub(super) fn assess(
         &self,
         id: ObjectId,
@@ -328,8 +332,8 @@ impl State {
     pub(super) fn next_step(&self, item: &Item) -> NextStep {
         let secret = item.secret().and_then(|id| self.of_class(Class::Secret).get(id));
         let is_exposed = item.state == ItemState::Exposed;
-        // The count is `None` until rounds are requested.
-        let has_had_rounds = item.rounds_left == Some(0);
+        // `rounds_left` is `None` until rounds are requested, and 0 once all of them have started.
+        let has_used_all_rounds = item.rounds_left == Some(0);
 
         if let Some(secret) = secret
             && let Some(rotation) = secret.rotation()
@@ -344,11 +348,11 @@ impl State {
             // Rounds replace only the password, so other fields need a person.
             let is_object =
                 secret.current_version().is_some_and(|current| current.form.is_object());
-            if has_had_rounds && is_exposed && is_object {
+            if has_used_all_rounds && is_exposed && is_object {
                 return NextStep::EditFields;
             }
 
-            let job_can_disable = !has_had_rounds && rotation.schedule.job.is_some();
+            let job_can_disable = !has_used_all_rounds && rotation.schedule.job.is_some();
             if is_exposed || job_can_disable {
                 return NextStep::StartRound;
             }

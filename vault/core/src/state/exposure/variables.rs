@@ -44,16 +44,16 @@ impl State {
         let mut entries = BTreeMap::new();
         for ((party, target), period) in self.exposure.links.of_workloads() {
             let Target::Names(source, _) = target else { continue };
-            let Some(writing) = reach.could_write_secrets(source) else { continue };
+            let Some(writable) = reach.could_write_secrets(source) else { continue };
 
             let key = format!("{VARIABLES_PREFIX}{source}");
-            let item = case.and_then(|case| case.items.get(key.as_str()));
+            let stored = case.and_then(|case| case.items.get(key.as_str()));
             // The exposure lasts until a review, which counts only once the subject cannot write.
-            let review =
-                item.filter(|item| item.state.is_settled()).and_then(|item| item.closed.as_ref());
-            let reviewed_at = review.map(|review| review.at).filter(|at| *at >= writing.until);
-            let lasting = Span::new(writing.from, reviewed_at.unwrap_or(FOREVER));
-            if let Some(span) = lasting.overlap(period) {
+            let settled = stored.filter(|item| item.state.is_settled());
+            let review = settled.and_then(|item| item.closed.as_ref());
+            let reviewed_at = review.map(|review| review.at).filter(|at| *at >= writable.until);
+            let exposure = Span::new(writable.from, reviewed_at.unwrap_or(FOREVER));
+            if let Some(span) = exposure.overlap(period) {
                 let verb = format!("{UNSURE}: could set a variable of");
                 let start = Route { span, reason: Arc::default() };
                 reach.add_workload(party, start.toward(span, &verb, party).unsure());
@@ -66,7 +66,7 @@ impl State {
                 let item = Item::new(&key, ItemKind::Config, source.as_str().into(), reason);
                 let remedy = format!("coffer audit --changes --who {}", quoted(name));
                 let entry = Entry::new(Item { state: ItemState::Active, ..item }, remedy);
-                entries.insert(key, Entry { exposed_until: writing.until, ..entry });
+                entries.insert(key, Entry { exposed_until: writable.until, ..entry });
             }
         }
         entries.into_values().collect()

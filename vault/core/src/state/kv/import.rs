@@ -20,7 +20,8 @@ pub(super) fn require_unused(secret: &Secret, number: u32) -> Result<(), Refusal
 }
 
 impl State {
-    /// Applies `origin` to the version that has just become current.
+    /// Gives the version that has just been imported, and is now current, the dates that it had at
+    /// its origin. Fails if that would delete or destroy a version that is still referenced.
     pub(super) fn apply_origin(&self, secret: &mut Secret, origin: Origin) -> Result<(), Refusal> {
         let number = secret.current();
         let is_deleted = origin.deleted_at.is_some_and(|deleted_at| deleted_at <= self.clock);
@@ -38,8 +39,9 @@ impl State {
         let mount = self.mount_of(Class::Secret, secret);
         let lifetime_secs =
             mount.map(|mount| mount.rules.delete_after_secs).filter(|secs| *secs > 0);
-        let latest = lifetime_secs.map(|secs| self.clock.plus_secs(secs));
-        let deleted_at = origin.deleted_at.into_iter().chain(latest).min();
+        let mount_deadline = lifetime_secs.map(|secs| self.clock.plus_secs(secs));
+        let deleted_at = origin.deleted_at.into_iter().chain(mount_deadline).min();
+
         secret.change_lifecycle(|lifecycle| match deleted_at {
             Some(deleted_at) => lifecycle.deleted.insert(number, deleted_at),
             None => lifecycle.deleted.remove(&number),

@@ -139,11 +139,11 @@ impl State {
         stamp: &mut Stamp,
         key: &Key,
         mark: Mark,
-        numbers: Vec<u32>,
+        requested: Vec<u32>,
     ) -> ActionResult {
         let mut secret = self.secret_at(stamp, key)?;
         let numbers: BTreeSet<_> =
-            numbers.into_iter().filter(|number| secret.version(*number).is_some()).collect();
+            requested.into_iter().filter(|number| secret.version(*number).is_some()).collect();
 
         let listed: Vec<_> = numbers.iter().map(|number| format!("v{number}")).collect();
         stamp.audit(format!("{mark:?} {}", listed.join(" ")).to_lowercase());

@@ -97,7 +97,7 @@ impl State {
     fn assignment(&self, task: &Task, orders: &mut CanaryOrders) -> Assignment {
         let spec = self.spec_to_send(task);
         let grants = spec.map_or(&[][..], |spec| &spec.grants);
-        // A copy that has lost its place gets nothing new.
+        // A volume's copy gets nothing new once the volume's placement excludes its node.
         let versions: Vec<_> = if self.is_displaced(task) {
             vec![None; grants.len()]
         } else {
@@ -187,7 +187,8 @@ impl State {
     }
 
     /// Returns the version of a granted object to send to a task. Nothing new is sent if the grant
-    /// was removed or the task is stopping, so a running task keeps the version that it has.
+    /// was removed or the task is stopping. `None` means that a running task keeps the version that
+    /// it has.
     fn version_for(&self, task: &Task, grant: &Grant, orders: &mut CanaryOrders) -> Option<u32> {
         if !grant.is_file() {
             // Registry credentials are no longer needed once the image has been pulled.
@@ -213,8 +214,8 @@ impl State {
         }
 
         // A task that has not started yet receives the versions that it was created with.
-        let held = task.held.iter().find(|held| is_new && grant.delivers(held))?;
-        Some(held.version)
+        let initial = task.held.iter().find(|held| grant.delivers(held))?;
+        is_new.then_some(initial.version)
     }
 
     /// Returns whether a task runs on a stock Docker Engine. Engines treat secrets and configs as
@@ -311,7 +312,8 @@ impl State {
 
             let usage = self.volume_report(task.node).and_then(|report| report.volume(&name));
             let holders = usage.map_or(&[][..], |usage| &usage.holders);
-            // The most important preference comes first.
+            // Arrays compare in order, so the most important preference comes first. `Reverse`
+            // sorts `true` before `false`.
             let preferences = [
                 task.held.iter().any(|held| self.is_canary_version(held)),
                 self.is_ready(task.node),
@@ -322,7 +324,7 @@ impl State {
             ranked.insert((Reverse(preferences), task.node));
         }
 
-        // A node with several tasks keeps the rank of the best.
+        // A node with several tasks keeps the rank of its best task.
         let mut seen = BTreeSet::new();
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }

@@ -230,7 +230,8 @@ impl Holder {
         }
     }
 
-    /// Returns the reason for its state and, if it is stale, what to do about it.
+    /// Returns the reason for its state and, if it is stale, what to do about it. The text is empty
+    /// if there is nothing to explain.
     pub fn reason(&self) -> String {
         let Some(cause) = &self.cause else { return String::new() };
         if self.state != HolderState::Stale || cause.is_pending() || *cause == Cause::Copied {
@@ -241,7 +242,8 @@ impl Holder {
         let service = self.name.split('.').next().unwrap_or_default();
         let advice = match self.kind {
             HolderKind::Container if swarm_slot(&self.name).is_some() => format!(
-                "'docker service update --force {}', or add the container label coffer.on-rotation=restart",
+                "'docker service update --force {}', or add the container label \
+                 coffer.on-rotation=restart",
                 quoted(service)
             ),
             HolderKind::Container => {
@@ -286,26 +288,28 @@ impl State {
         }
 
         // `are_restarts_paused` reads the reports of all nodes, so its results are cached.
-        let mut paused = BTreeMap::new();
+        let mut pause_cache = BTreeMap::new();
         for (node, usage, reported) in reports {
             let given = reported.given(object.id);
             if given.is_empty() {
                 continue;
             }
 
-            // A container can outlive its volume's copy, or the volume itself.
+            // A container can outlive its volume's copy, or the volume itself. It then takes part
+            // in no canary, and has no delay to inherit.
             let volume = self.service_named(&usage.volume);
             let copy = volume.and_then(|volume| by_copy.get(&(volume.id, node))).cloned();
             let (desired, delay) = copy.unwrap_or_else(|| {
-                (Desired::new(object, &grants_of(volume, object.id), |_| None), None)
+                let grants = grants_of(volume, object.id);
+                (Desired::new(object, &grants, |_| None), None)
             });
 
-            let are_restarts_paused = *paused
+            let are_restarts_paused = *pause_cache
                 .entry((&usage.volume, usage.is_rollback, usage.is_needed))
                 .or_insert_with(|| self.are_restarts_paused(usage));
             let is_outdated = !desired.covers(HeldVersion::of_object(&reported.held, object.id));
-            let site = NodeVolume { node, usage, are_restarts_paused };
-            let mut evidence = self.holder_evidence(site, reported, is_outdated);
+            let node_volume = NodeVolume { node, usage, are_restarts_paused };
+            let mut evidence = self.holder_evidence(node_volume, reported, is_outdated);
             evidence.given = given;
             evidence.opened = HeldVersion::of_object(&reported.opened, object.id);
 
@@ -321,7 +325,8 @@ impl State {
     }
 
     /// Returns the tasks of a service or the copies of a volume, or `None` if it has nothing to do
-    /// with the object. Also records each of them in `by_copy`.
+    /// with the object. Also records the desired versions and the delay of each in `by_copy`, for
+    /// the containers and units that read from it.
     fn task_holders(
         &self,
         id: ServiceId,
@@ -366,6 +371,7 @@ impl State {
             && !grants.is_empty()
             && !service.spec.is_job()
         {
+            // Tasks that have ended take part in no canary.
             let desired = Desired::new(object, &grants, |_| None);
             let ended = self.unreplaced_tasks(service, object).into_iter();
             holders.extend(ended.map(|evidence| evidence.assess(&desired)));
@@ -399,7 +405,7 @@ impl State {
         let error = certificate.holding.map(|holding| &holding.report.error);
         let failure = error.filter(|error| !error.is_empty() && delay.is_none());
         let name = service.spec.name.as_str();
-        let mut evidence = vec![Evidence {
+        let mut all_evidence = vec![Evidence {
             failure: failure.cloned().map(Cause::Failed),
             is_notified: grant.notifies(),
             ..self.task_evidence(task, name, slot)
@@ -408,22 +414,20 @@ impl State {
         // Containers and units report a volume's certificates under the ID of the volume.
         let id = service.id.object();
         if let Some(usage) = self.volume_report(task.node).and_then(|report| report.volume(name)) {
-            let site = NodeVolume { node: task.node, usage, are_restarts_paused: false };
-            let holders = usage
-                .holders
-                .iter()
-                .map(|holder| (holder, HeldVersion::of_object(&holder.held, id)));
+            let node_volume = NodeVolume { node: task.node, usage, are_restarts_paused: false };
+            let reports = usage.holders.iter();
+            let holders = reports.map(|holder| (holder, HeldVersion::of_object(&holder.held, id)));
             for (reported, given) in holders.filter(|(_, given)| !given.is_empty()) {
                 let is_outdated = !given.iter().all(|held| usage.shown.contains(held));
                 let opened = HeldVersion::of_object(&reported.opened, slot);
-                let holder = self.holder_evidence(site, reported, is_outdated);
-                evidence.push(Evidence { opened, ..holder });
+                let evidence = self.holder_evidence(node_volume, reported, is_outdated);
+                all_evidence.push(Evidence { opened, ..evidence });
             }
         }
 
         // They all read the task's files, so they share its delay.
         let given = &desired.versions;
-        evidence
+        all_evidence
             .into_iter()
             .map(|evidence| Evidence { given, delay: delay.clone(), ..evidence }.assess(&desired))
             .collect()
@@ -436,10 +440,10 @@ impl State {
         now_secs: u64,
     ) -> BTreeMap<(NodeId, String), Holder> {
         let name = volume.spec.name.as_str();
-        let reports = self.volume_uses(name).flat_map(|(node, usage)| {
-            usage.holders.iter().map(move |reported| (node, usage, reported))
-        });
-        let reports: Vec<_> = reports.collect();
+        let mut reports = Vec::new();
+        for (node, usage) in self.volume_uses(name) {
+            reports.extend(usage.holders.iter().map(|reported| (node, usage, reported)));
+        }
         if reports.is_empty() {
             return BTreeMap::new();
         }
@@ -464,6 +468,7 @@ impl State {
             worst.extend(holders.map(|holder| ((node, holder.name.clone()), holder)));
         }
 
+        // A pending holder outranks one that is not. Otherwise the more serious state wins.
         for holder in groups.flat_map(|group| group.holders).chain(certified) {
             if let Some(existing) = worst.get_mut(&(holder.node, holder.name.clone()))
                 && existing.kind == holder.kind
@@ -476,8 +481,8 @@ impl State {
         worst
     }
 
-    /// Assesses a volume's holders on one node by what no single secret shows: that a folder has
-    /// gained or lost a name.
+    /// Assesses a volume's holders on one node for changes that no single secret's versions show,
+    /// such as a folder that has gained or lost a secret.
     fn assess_names(
         &self,
         volume: &Service,
@@ -485,36 +490,38 @@ impl State {
         usage: &VolumeUse,
     ) -> impl Iterator<Item = Holder> {
         // The volume's own ID stands for its certificates.
-        let objects = |versions: &[HeldVersion]| -> BTreeSet<_> {
+        let object_ids = |versions: &[HeldVersion]| -> BTreeSet<_> {
             versions.iter().map(|held| held.object).filter(|id| *id != volume.id.object()).collect()
         };
-        let shown = objects(&usage.shown);
+        let shown = object_ids(&usage.shown);
 
         // The node reports its copy and its holders separately, so the latter may lag.
         let mut copies = self.tasks.live(volume.id).filter(|task| task.node == node);
         let is_report_late = !volume.spec.live_folders().is_empty()
             && !shown.is_empty()
-            && copies.any(|task| objects(&task.held) != shown);
+            && copies.any(|task| object_ids(&task.held) != shown);
 
-        let site = NodeVolume { node, usage, are_restarts_paused: self.are_restarts_paused(usage) };
+        let node_volume =
+            NodeVolume { node, usage, are_restarts_paused: self.are_restarts_paused(usage) };
         usage.holders.iter().map(move |reported| {
             let awaits_restart = reported.awaits_restart && reported.failure.is_none();
-            let restarts = reported.on_rotation == OnRotation::Restart;
-            let is_outdated = awaits_restart || (restarts && reported.has_old_variables);
-            let mut evidence = self.holder_evidence(site, reported, is_outdated);
+            let restarts_on_rotation = reported.on_rotation == OnRotation::Restart;
+            let is_outdated =
+                awaits_restart || (restarts_on_rotation && reported.has_old_variables);
+            let mut evidence = self.holder_evidence(node_volume, reported, is_outdated);
             if is_report_late {
                 evidence.delay.get_or_insert(Cause::Delivering);
             }
+            // The evidence has no versions, so there are none to compare it with.
             let mut holder = evidence.assess(&Desired::default());
 
             // A program keeps its variables until it is restarted.
             let is_stale = reported.has_old_variables && !reported.is_delivery_only;
             if is_stale && holder.state == HolderState::Delivered {
                 holder.state = HolderState::Stale;
-                holder.cause = match holder.cause {
-                    Some(cause) if is_outdated => Some(cause),
-                    Some(_) | None => Some(Cause::NotNotified),
-                };
+                // Only an outdated holder has a restart or signal pending that explains this.
+                let pending = holder.cause.take_if(|_| is_outdated);
+                holder.cause = pending.or(Some(Cause::NotNotified));
             }
             holder
         })
@@ -558,15 +565,15 @@ impl State {
         }
     }
 
-    /// Describes a container or unit, without any versions. `is_outdated` says that it was last
-    /// started or signaled with other versions than it should have.
+    /// Describes a container or unit, without any versions. `is_outdated` means that it was last
+    /// started or signaled with versions other than the desired ones.
     fn holder_evidence(
         &self,
-        site: NodeVolume<'_>,
+        node_volume: NodeVolume<'_>,
         reported: &ReportedHolder,
         is_outdated: bool,
     ) -> Evidence<'static> {
-        let NodeVolume { node, usage, are_restarts_paused } = site;
+        let NodeVolume { node, usage, are_restarts_paused } = node_volume;
         let is_ready = self.is_ready(node);
         let failure = match &reported.failure {
             None => None,
@@ -609,6 +616,7 @@ impl State {
     /// replaced yet.
     fn unreplaced_tasks(&self, service: &Service, object: &Secret) -> Vec<Evidence<'_>> {
         let spec = &service.spec;
+        // Numbers start at 1, so this object has only ever had its first version.
         let was_never_rotated = object.current() == 1 && object.next == 2;
         if spec.is_volume() || was_never_rotated {
             return Vec::new();
@@ -662,7 +670,8 @@ impl State {
         given.iter().any(|held| usage.predates(*held)).then_some(Cause::Unconfirmed)
     }
 
-    /// Explains why a task does not have the desired versions.
+    /// Explains why a task does not have the desired versions. `service` is `None` if the task's
+    /// service has been removed.
     fn task_delay(&self, service: Option<&Service>, task: &Task, object: &Secret) -> Cause {
         if !self.is_ready(task.node) {
             return Cause::NodeDown;
@@ -678,6 +687,7 @@ impl State {
             return Cause::Stopping;
         };
 
+        // A task with an older spec has to be replaced, even if it gets live updates.
         let is_live = self.gets_live_updates(task) && task.spec_index == service.spec_index;
         let is_paused =
             service.update.as_ref().is_some_and(|update| update.progress == Progress::Paused);
