@@ -25,15 +25,17 @@ impl State {
 
     /// Applies a change to a copy of the policy, and installs that copy once every check has
     /// passed.
-    pub(super) fn change_access(&mut self, stamp: &Stamp, step: &PolicyChange) -> ActionResult {
-        let mut next = self.policy.with_change(step, self.clock)?;
-        self.require_client_secrets(step)?;
+    pub(super) fn change_access(&mut self, stamp: &Stamp, change: &PolicyChange) -> ActionResult {
+        let mut next = self.policy.with_change(change, self.clock)?;
+        self.require_client_secrets(change)?;
 
-        // Most logins and logouts leave the bindings and identities alone, and skip this.
-        if step.invalidates_plans() {
-            next.record_author(&self.policy, step, stamp.caller.as_ref());
+        // Only changes to bindings, identities, groups and issuers need this bookkeeping, so most
+        // logins and logouts skip it.
+        if change.invalidates_plans() {
+            next.record_author(&self.policy, change, stamp.caller.as_ref());
+            // A team lead is limited to the team's share of the bindings.
             if stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin) {
-                next.require_team_share(step, self.clock)?;
+                next.require_team_share(change, self.clock)?;
             }
             next.set_index(self.index);
             next.record_former_logins(&self.policy);
@@ -43,9 +45,9 @@ impl State {
         }
 
         // An ACME key must not outlive its creator, or the token with which it was created.
-        let removes_token = matches!(step, PolicyChange::Session(SessionChange::RemoveToken(_)));
-        if step.invalidates_plans() || removes_token {
-            self.revoke_acme_keys(step, &next);
+        let removes_token = matches!(change, PolicyChange::Session(SessionChange::RemoveToken(_)));
+        if change.invalidates_plans() || removes_token {
+            self.revoke_acme_keys(change, &next);
         }
 
         self.set_policy(next);

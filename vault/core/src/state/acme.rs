@@ -90,8 +90,8 @@ impl State {
             AcmeAction::ResumeKey(id) => self.resume_acme_key(stamp, id)?,
             AcmeAction::Client(change) => self.apply_acme_change(stamp, *change)?,
             AcmeAction::Revoke(serial, reason, client) => {
-                // The manager has checked the request, so a failure means that it lost a race.
-                // `NumberTaken` makes it handle the request again.
+                // The manager has already checked the request, so a failure means that the state
+                // has changed since. `NumberTaken` makes the manager handle the request again.
                 self.revoke_certificate(stamp, serial, reason).map_err(|_| Refusal::NumberTaken)?;
                 stamp.audit_client(&client);
             }
@@ -172,25 +172,28 @@ impl State {
         let profile = &key.spec.profile;
         if let Some(pattern) = key.spec.useless_pattern(&*self.workload.profile(profile)?) {
             return Err(invalid(format!(
-                "profile {profile} allows no name that matches {pattern}. Choose another --profile, or pass --service if its patterns need one; see: coffer cert profile ls"
+                "profile {profile} allows no name that matches {pattern}. Choose another \
+                 --profile, or pass --service if its patterns need one; see: coffer cert profile ls"
             )));
         }
         if !key.is_authorized(&self.policy, stamp.at) {
-            return Err(RefusalKind::Denied.with_message(
-                "an ACME key outlasts your login, so it cannot rely on a group that is assigned at login. Ask an admin to grant the role to your identity",
-            ).into());
+            let text = "an ACME key outlasts your login, so it cannot rely on a group that is \
+                assigned at login. Ask an admin to grant the role to your identity";
+            return Err(RefusalKind::Denied.with_message(text).into());
         }
 
         let names = key.spec.names().join(", ");
         let event = format!("created ACME key {id} with profile {profile}");
         let detail = EventDetail { event: &event, names: Some(&names) }.to_string();
 
-        // Quotas are checked on the result, so add the key to a copy.
-        let mut next = Acme::clone(&self.acme);
-        next.salt.get_or_insert(salt);
+        // Record where the key came from. Removing the credential revokes the key.
         key.origin.credential = stamp.caller.as_ref().and_then(|caller| caller.credential.clone());
         key.origin.team = self.policy.team_with_lead(key.spec.scope()).cloned();
         add_authors(&mut key.origin.authors, stamp.caller.iter().flat_map(Author::names));
+
+        // Quotas are checked on the result, so add the key to a copy.
+        let mut next = Acme::clone(&self.acme);
+        next.salt.get_or_insert(salt);
         next.put_key(key);
         next.require_within_quotas(id)
             .map_err(|problem| RefusalKind::Full.with_message(problem.detail))?;
@@ -208,8 +211,8 @@ impl State {
         stamp: &mut Stamp,
         change: ClientChange,
     ) -> Result<(), Refusal> {
-        // The change passed this check before it was proposed, so it can only have lost a race. Its
-        // manager then handles the request again, and reports the exact problem.
+        // The change passed this check before it was proposed, so it can only have lost a race.
+        // `NumberTaken` makes its manager handle the request again, and report the exact problem.
         let AcmeUpdate { next, key, .. } =
             self.acme_after(&change).map_err(|_| Refusal::NumberTaken)?;
 
@@ -229,6 +232,7 @@ impl State {
         };
         if let Some(event) = event {
             let detail = format!("ACME account of key {} {event}", key.id);
+            // The command has no caller, so the kind of its audit record must be set here.
             stamp.audit_kind = Some(ClusterAction::AcmeAccount);
             stamp.audit_certificate(&key.request(account, Vec::new()), detail);
         }

@@ -34,10 +34,10 @@ impl State {
             Action::Cluster(action) => self.apply_cluster_action(stamp, action),
             Action::Cert(action) => self.apply_cert_action(stamp, action),
             Action::Acme(action) => self.apply_acme_action(stamp, action),
-            Action::Audit(step) => self.apply_audit_change(step),
-            Action::Access(step) => {
-                let outcome = self.change_access(stamp, &step)?;
-                self.notify_access_request(&step);
+            Action::Audit(change) => self.apply_audit_change(change),
+            Action::Access(change) => {
+                let outcome = self.change_access(stamp, &change)?;
+                self.notify_access_request(&change);
                 Ok(outcome)
             }
         }
@@ -65,7 +65,7 @@ impl State {
                 self.destroy_version(stamp, class, version)
             }
             SecretAction::Update(class, update) => self.update_secret(stamp, class, update),
-            // This changes nothing. Its purpose is to record the read in the log.
+            // A read changes nothing. It is a command only so that the log records it.
             SecretAction::Read(versions) => {
                 self.require_readable(&versions, stamp.at).map(|()| Outcome::Done)
             }
@@ -74,7 +74,8 @@ impl State {
 
     /// Applies all of the steps, or none of them.
     fn apply_batch(&mut self, stamp: &mut Stamp, Batch { expected, steps }: Batch) -> ActionResult {
-        // The client computed the steps from these versions of the secrets.
+        // The client computed the steps from these versions of the secrets, so refuse the batch if
+        // any of them has changed since.
         for (id, index) in expected {
             let secret = self.secrets.get(id)?;
             if secret.meta.version_index != index {
@@ -87,7 +88,8 @@ impl State {
         // Every step was authorized against the state from before the batch, so no step may depend
         // on another.
         let mut seen = BTreeSet::new();
-        if !steps.iter().flat_map(Action::objects).all(|id| seen.insert(id)) {
+        let has_duplicate = steps.iter().flat_map(Action::objects).any(|id| !seen.insert(id));
+        if has_duplicate {
             return Err(invalid("a change cannot name the same secret twice"));
         }
 

@@ -134,21 +134,23 @@ impl State {
         registrations.into_iter().map(|registration| registered_instance(registration)).collect()
     }
 
+    /// Returns an instance for each of the service's tasks that is in the catalog. Its only check
+    /// reports the health of the task and its node.
     fn task_instances(&self, service: &Service) -> impl Iterator<Item = Instance> {
+        // The instances share the tags, which are parsed only if there is an instance.
         let mut tags = None;
         self.tasks.of_service(service.id).filter_map(move |task| {
             let Endpoint { node, port, status } = self.endpoint(task)?;
-            let name = service.spec.name.as_str();
-            let id = format!("service:{}", task.id);
+            let service_name = service.spec.name.as_str();
             let check = Check {
-                id,
-                name: format!("Task {}", task.name(name)),
+                id: format!("service:{}", task.id),
+                name: format!("Task {}", task.name(service_name)),
                 kind: CheckKind::Task,
                 status,
             };
             Some(Instance {
                 id: task.id.to_string(),
-                service: name.to_owned(),
+                service: service_name.to_owned(),
                 address: node.address,
                 node,
                 port,

@@ -46,8 +46,10 @@ impl State {
     }
 
     /// Lists the keys under `path` on which the caller has the permission `verb`, each with its
-    /// config. Unless `separator` is empty, keys are cut after its first occurrence past `path`.
-    /// Values count toward the size limit if they are read.
+    /// config. Unless `separator` is empty, keys are cut after its first occurrence past `path`,
+    /// and keys that become equal are listed once.
+    ///
+    /// Fails if the listing is too large. Values count toward its size only if `verb` is `Read`.
     pub fn list_keys<'a>(
         &'a self,
         permissions: &Permissions,
@@ -64,8 +66,8 @@ impl State {
             let key = truncated_key(config, path, separator);
 
             // The names are sorted, so those that are cut to the same key are adjacent.
-            let is_new = keys.last().is_none_or(|(last, _)| *last != key);
-            if is_new && permissions.may(verb, Kind::Config, name) {
+            let is_listed = keys.last().is_some_and(|(last, _)| *last == key);
+            if !is_listed && permissions.may(verb, Kind::Config, name) {
                 let value_bytes = match config.current_version() {
                     Some(version) if verb == Verb::Read => version.sealed.value_len(),
                     Some(_) | None => 0,
@@ -77,7 +79,8 @@ impl State {
 
             if scanned >= SCANNED_KEYS_MAX || bytes > LISTING_BYTES_MAX {
                 return Err(invalid(format!(
-                    "a listing is limited to {LISTING_BYTES_MAX} bytes and {SCANNED_KEYS_MAX} keys: use a longer prefix"
+                    "a listing is limited to {LISTING_BYTES_MAX} bytes and {SCANNED_KEYS_MAX} \
+                     keys: use a longer prefix"
                 )));
             }
         }
@@ -129,12 +132,15 @@ impl State {
         let KeyPut { name, id, number, sealed, flags, cas, same_as } = put;
         let existing = self.configs().by_name(&name.folded());
         let form = Form::default();
+
         // As in Consul, the index 0 stands for a key that does not exist.
         require_index(cas, existing.map_or(0, |config| config.meta.version_index))?;
         self.refuse_old_keys([&sealed])?;
 
-        let before = match existing {
-            Some(before) if before.id == id && number >= before.next => before,
+        let existing = match existing {
+            // The number may skip ahead, but must not have been used.
+            Some(config) if config.id == id && number >= config.next => config,
+            // The key is new.
             None if number == 1 && self.configs().get(id).is_none() => {
                 stamp.record_event(Class::Config.into(), EventAction::Create, id, name.shared());
                 let mut config = Secret::first(id, stamp.meta(), name, sealed, form);
@@ -148,14 +154,14 @@ impl State {
             Some(_) | None => return Err(Refusal::NumberTaken),
         };
 
-        require_replaceable(before, number)?;
+        require_replaceable(existing, number)?;
         // Writing the same value and flags again changes nothing.
-        if same_as == Some(before.current()) && before.lifecycle().key.flags == flags {
+        if same_as == Some(existing.current()) && existing.lifecycle().key.flags == flags {
             return Ok(());
         }
 
         let version = NewVersion::activated(id, number, sealed, form);
-        let mut config = self.with_version(stamp, Class::Config, before, version)?;
+        let mut config = self.with_version(stamp, Class::Config, existing, version)?;
         config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
         self.store_objects(stamp, Class::Config, vec![config]);
         Ok(())

@@ -32,7 +32,7 @@ const HIDDEN: &str = "(hidden from you)";
 /// text is empty for any other action.
 fn describe_change(action: &Action) -> String {
     match action {
-        Action::Access(step) => step.to_string(),
+        Action::Access(change) => change.to_string(),
         Action::Cluster(ClusterAction::Configure(change)) => change.to_string(),
         Action::Cluster(ClusterAction::Backup(BackupChange::Set(Some(schedule)))) => format!(
             "set backup-every={} backup-keep={} backup-recipient={} backup-dir={}",
@@ -179,8 +179,8 @@ impl State {
         now: Timestamp,
     ) -> Result<(), Refusal> {
         // The rules on who may open or decide an access request apply to root as well.
-        if let Action::Access(PolicyChange::Request(step)) = action {
-            self.policy.require_permitted_caller(step, permissions, now)?;
+        if let Action::Access(PolicyChange::Request(change)) = action {
+            self.policy.require_permitted_caller(change, permissions, now)?;
         }
 
         if permissions.is_root() {
@@ -209,9 +209,12 @@ impl State {
             && change.api.adds_balancers()
             && !permissions.networks().is_empty()
         {
-            let text = "your token works only from some networks, so it cannot list load balancers, which can report any address. Log in another way";
+            let text = "your token works only from some networks, so it cannot list load \
+                balancers, which can report any address. Log in another way";
             return Err(RefusalKind::Denied.with_message(text).into());
         }
+
+        // The subject of an exposure case must not decide it, even under another name.
         if let Action::Case(action) = action {
             self.require_independent(permissions, action, now)?;
         }
@@ -300,6 +303,7 @@ impl State {
 
     /// Describes the part of an action that requires root, if any: adding or removing a manager,
     /// changing the root CA or the unlock key, or gaining root-equivalent access to a node.
+    /// The text is part of the error message: it names the operation, and then says what to do.
     fn describe_root_only_action(&self, action: &Action) -> Option<String> {
         let find_service = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
         let operation = match action {

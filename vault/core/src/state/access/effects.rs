@@ -76,15 +76,17 @@ impl State {
         now: Timestamp,
     ) -> Effects {
         let mut by_change = BTreeMap::<PermissionChange, BTreeSet<&IdentityName>>::new();
-        // Count the comparisons, and give up on a policy that needs too many.
+        // Count the comparisons, and truncate the result if the policy needs too many.
         let mut pairs = 0_usize;
 
         for identity in identities {
             let before = active_bindings(&self.policy, identity, now);
             let after = active_bindings(next, identity, now);
-            // Unless they are equal, every old binding is compared with every new one.
-            let comparisons = if before == after { 1 } else { after.len().max(1) };
-            pairs = pairs.saturating_add(before.len().max(1).saturating_mul(comparisons));
+
+            // Unless the lists are equal, every old binding is compared with every new one. An
+            // empty list counts as one binding, because the other list is still visited.
+            let per_binding = if before == after { 1 } else { after.len().max(1) };
+            pairs = pairs.saturating_add(before.len().max(1).saturating_mul(per_binding));
             if pairs > PAIRS_MAX {
                 break;
             }
@@ -169,6 +171,8 @@ fn gains_for_kind(binding: &Binding, kind: Kind, others: &[Binding]) -> Vec<Perm
 
         let covering =
             others.iter().filter(|other| other.allows(verb, kind, binding.names.as_str()));
+        // The gain starts when the last binding that already allows the verb expires, or at once
+        // (`None`) if there is no such binding.
         let from = match covering.max_by_key(|other| other.until) {
             Some(other) if other.until >= binding.until => continue,
             Some(other) if other.names == binding.names => Some(other.until),

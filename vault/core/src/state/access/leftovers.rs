@@ -122,23 +122,25 @@ fn describe_delegation(
         Delegation::Group(group) => format!("member:{group}:{identity}"),
         Delegation::Credential(Credential::Token(id)) => format!("token:{id}"),
         Delegation::Credential(Credential::Login(login)) => {
+            // An identity can have several logins. The first 16 digits of a hash tell them apart.
             let hash = HEXLOWER.encode(digest(&SHA256, login.to_string().as_bytes()).as_ref());
             format!("login:{identity}:{hash:.16}")
         }
         Delegation::Credential(_) => format!("invitation:{identity}"),
     };
 
-    let item = match delegation {
+    let summary = match delegation {
         Delegation::Binding(role, names) => format!("binding of {identity} as {role} over {names}"),
         Delegation::Reinstatement => format!("reinstatement of {identity}"),
         Delegation::Group(group) => format!("membership of {identity} in {group}"),
         Delegation::Credential(credential) => format!("{credential} of {identity}"),
     };
     let description = match &author.credential {
-        Some(token @ Credential::Token(_)) => format!("{item}, by {} with {token}", author.name),
-        Some(_) | None => format!("{item}, by {}", author.name),
+        Some(token @ Credential::Token(_)) => format!("{summary}, by {} with {token}", author.name),
+        Some(_) | None => format!("{summary}, by {}", author.name),
     };
 
+    // Only a binding can concern a single team. The others concern the whole cluster.
     let scope = if let Delegation::Binding(_, names) = delegation { names.as_str() } else { "*" };
     Leftover {
         creation: Creation::Delegation(identity.clone(), delegation.clone()),

@@ -131,14 +131,17 @@ impl State {
                 Some(declaration) => step_to_declare(fact, declaration.until, new_id()),
                 None => step_to_remove(fact, new_id()),
             };
+
+            // The plan reports only the first missing permission.
             if refusal.is_none() {
                 let needs = next.permissions_for_batch_step(&step, now);
                 let denial = needs.iter().find_map(|need| permissions.require(need).err());
                 refusal = denial.map(|denial| change.with_location(denial));
             }
-            next.apply_in_batch(&step, now).map_err(|refusal| change.with_location(refusal))?;
+            next.apply_in_batch(&step, now).map_err(|error| change.with_location(error))?;
 
-            // Only someone who may apply the change learns whether the secret exists.
+            // Only someone who may apply the change learns whether an issuer's client secret
+            // exists.
             if refusal.is_none() {
                 self.require_client_secrets(&step).map_err(|error| change.with_location(error))?;
             }
@@ -147,6 +150,7 @@ impl State {
             steps.push(step);
         }
 
+        // With the policy's index, the batch is refused if the policy changes before it is applied.
         let batch = Batch { index: self.policy.index(), steps };
         if batch.to_string().len() > PLAN_BYTES_MAX {
             return Err(too_large(changes.len()));
@@ -162,7 +166,9 @@ impl State {
         // Warn callers who are about to lock themselves out.
         let after = Self { policy: Arc::new(next), ..self.clone() };
         if manages_access(&permissions) && !manages_access(&after.permissions(actor, now)) {
-            notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
+            let note = "After this you can no longer change access: only another admin, or root \
+                on a manager, can undo it.";
+            notes.push(note.to_owned());
         }
 
         Ok(Plan { changes, batch, effects, notes, refusal })
@@ -195,9 +201,9 @@ impl State {
         let mut present = self.facts(permissions, &file.scope, now)?;
         let mut desired = file.facts.clone();
         if desired.is_empty() && file.scope.is_empty() && !present.is_empty() {
-            return Err(RefusalKind::Invalid.with_message(
-                "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
-            ));
+            let text = "the file has no facts, so it would remove every identity, group and \
+                binding. Start from the output of: coffer access export";
+            return Err(RefusalKind::Invalid.with_message(text));
         }
 
         // A file need not list the people who log in through a provider, so do not remove them.
@@ -226,6 +232,7 @@ impl State {
             }
         }
 
+        // Limit only the notes about expired grants. Every warning about revoked tokens is shown.
         notes.truncate(LINE_NOTES_MAX);
         notes.extend(present.keys().filter_map(|fact| self.token_warning(fact)));
 
@@ -265,19 +272,22 @@ impl State {
 
     /// Returns a warning for a login that is added to an existing identity, or for an issuer that
     /// changes while it is in use. No permissions change, but others may gain all of them.
-    fn login_warning(&self, change: &Difference, next: &Policy, now: Timestamp) -> Option<String> {
-        let line = change.declaration?.line;
-        if let Some(Issuer { name, .. }) = change.fact.issuer() {
+    fn login_warning(&self, diff: &Difference, next: &Policy, now: Timestamp) -> Option<String> {
+        // A removal has no declaration, and lets no one new log in.
+        let line = diff.declaration?.line;
+
+        if let Some(Issuer { name, .. }) = diff.fact.issuer() {
             let users = self.policy.names_of_issuer(name).len();
             if users == 0 {
                 return None;
             }
             return Some(format!(
-                "Line {line} changes who can log in through {name}, which {users} identities or groups use."
+                "Line {line} changes who can log in through {name}, which {users} identities or \
+                 groups use."
             ));
         }
 
-        let Fact::Login(name, _) = &change.fact else { return None };
+        let Fact::Login(name, _) = &diff.fact else { return None };
         // A new identity has no access yet that a login could take over.
         self.policy.identity(name.as_str())?;
 
@@ -290,8 +300,8 @@ impl State {
             let omitted = roles.split_off(ROLES_NAMED).len();
             roles.push(format!("and {omitted} more"));
         }
-        let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
-        Some(format!("Anyone with the login on line {line} can act as {name}: {roles}."))
+        let summary = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
+        Some(format!("Anyone with the login on line {line} can act as {name}: {summary}."))
     }
 
     /// Warns that removing an identity also revokes its tokens, which do not appear in the file.
@@ -350,9 +360,11 @@ impl State {
             return Ok(facts);
         }
 
-        permissions.require(&RequiredPermission::on_all(Verb::See, Kind::Access).with_action(
-            "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
-        ))?;
+        let purpose = "use a file without a scope, which covers the whole cluster. \
+            Add a line such as: scope shop-*";
+        let need = RequiredPermission::on_all(Verb::See, Kind::Access).with_action(purpose);
+        permissions.require(&need)?;
+
         let issuers = self.policy.issuers().cloned().map(IssuerFact);
         facts.extend(issuers.map(|issuer| (Fact::Issuer(issuer), FOREVER)));
         facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));

@@ -51,7 +51,8 @@ impl State {
             Action::Cert(action) => self.required_permissions_for_cert(action),
             Action::Case(action) => self.permissions_for_case(action, now),
             Action::Acme(action) => self.permissions_for_acme_action(action),
-            Action::Access(step) => self.policy.required_permissions(step, now),
+            Action::Access(change) => self.policy.required_permissions(change, now),
+            // Everything else requires `write` on the cluster.
             Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
                 on_cluster()
             }
@@ -137,14 +138,14 @@ impl State {
             ServiceAction::Remove(id) | ServiceAction::Evict(id, _) => Vec::from_iter(
                 self.services.get(id.object()).map(|service| on_service(Verb::Remove, service)),
             ),
+            ServiceAction::SkipFailing(id) | ServiceAction::LeaveStopped(id, _) => Vec::from_iter(
+                self.services.get(id.object()).map(|service| on_service(Verb::Write, service)),
+            ),
             ServiceAction::Registration(action) => self.needs_of_registration(action),
             // The cluster proposes these itself.
             ServiceAction::ChangeTasks(_)
             | ServiceAction::ReportTasks(..)
             | ServiceAction::ReportHolders(_) => on_cluster(),
-            ServiceAction::SkipFailing(id) | ServiceAction::LeaveStopped(id, _) => Vec::from_iter(
-                self.services.get(id.object()).map(|service| on_service(Verb::Write, service)),
-            ),
         }
     }
 
@@ -193,42 +194,43 @@ impl State {
     /// runs can read the secrets and configs granted to it. `use` is required even on those that
     /// the change removes, because running tasks still hold them and a rollback restores them.
     ///
-    /// `next` returns the spec that the service would get, if there is one.
+    /// `next_spec` returns the spec that the service would get, if there is one.
     fn permissions_to_change_service<'a>(
         &'a self,
         id: ServiceId,
-        next: impl Fn(&'a Service) -> Option<&'a ServiceSpec>,
+        next_spec: impl Fn(&'a Service) -> Option<&'a ServiceSpec>,
     ) -> Vec<RequiredPermission> {
         let Some(service) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, service)];
-        let Some(next) = next(service) else { return needs };
+        let Some(next) = next_spec(service) else { return needs };
         // Scaling or restarting a service gives the caller no control over what it runs.
         if !next.is_volume() && is_scaled_or_restarted(&service.spec, next) {
             return needs;
         }
 
-        let before = &service.spec.task.grants;
-        let after = &next.task.grants;
+        let old_grants = &service.spec.task.grants;
+        let new_grants = &next.task.grants;
         #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::UseCheckedOnlyForNewGrants) {
-            let new: Vec<_> =
-                after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
-            return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
+            let added: Vec<_> =
+                new_grants.iter().filter(|grant| !old_grants.contains(grant)).cloned().collect();
+            return needs.into_iter().chain(on_grants(Verb::Use, &added)).collect();
         }
 
-        needs.extend(on_folders(next).chain(on_grants(Verb::Use, after)));
-        // With the ID, a refusal does not name a secret that is hidden in a volume.
-        needs.extend(on_grants(Verb::Use, before).zip(before).map(|(need, grant)| {
+        needs.extend(on_folders(next).chain(on_grants(Verb::Use, new_grants)));
+        // The caller may not be allowed to know which secrets a volume already holds. Setting the
+        // ID keeps their names out of a refusal.
+        needs.extend(on_grants(Verb::Use, old_grants).zip(old_grants).map(|(need, grant)| {
             RequiredPermission { id: service.spec.is_volume().then_some(grant.object), ..need }
         }));
         needs.extend(on_certificates(next).chain(on_certificates(&service.spec)));
 
         // Other containers can reach this one by its hostname, so changing the hostname
         // requires the same permissions as joining its networks again.
-        let is_renamed =
+        let has_new_hostname =
             next.task.hostname.is_some() && next.task.hostname != service.spec.task.hostname;
-        let existing = if is_renamed { &[] } else { service.spec.task.networks() };
-        needs.extend(on_networks(existing, &next.task));
+        let exempt_networks = if has_new_hostname { &[] } else { service.spec.task.networks() };
+        needs.extend(on_networks(exempt_networks, &next.task));
         needs
     }
 }

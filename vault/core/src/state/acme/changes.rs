@@ -142,6 +142,8 @@ impl State {
                 return Ok(AcmeReply::Order(next.put_order(order)));
             }
         }
+
+        // The steps that get here concern only the account.
         Ok(AcmeReply::Account(next.put_account(account)))
     }
 }

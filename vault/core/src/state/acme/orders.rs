@@ -29,14 +29,13 @@ impl State {
         now: Timestamp,
     ) -> Result<CertificateRequest, Problem> {
         let key = self.acme_key_of(account, now)?;
-        let name = &key.spec.profile;
-        let is_allowed = order.profile.as_ref().is_none_or(|requested| requested == name);
-        let profile = match self.workload.profile(name) {
-            Ok(profile) if is_allowed => profile,
-            Ok(_) | Err(_) => {
-                let detail = format!("this account can only use profile {name}");
-                return Err(ProblemKind::InvalidProfile.with_detail(detail));
-            }
+
+        // The key decides the profile. An order may name it, but cannot choose another.
+        let profile_name = &key.spec.profile;
+        let is_allowed = order.profile.as_ref().is_none_or(|requested| requested == profile_name);
+        let Some(profile) = self.workload.profile(profile_name).ok().filter(|_| is_allowed) else {
+            let detail = format!("this account can only use profile {profile_name}");
+            return Err(ProblemKind::InvalidProfile.with_detail(detail));
         };
 
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
@@ -134,7 +133,8 @@ impl State {
     }
 }
 
-/// Returns the distinct names of an order, provided that the key allows all of them.
+/// Returns the distinct names of an order, provided that the key allows all of them. Otherwise the
+/// error has a subproblem for each rejected identifier, up to [`NAMES_SHOWN`] of them.
 fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Name>, Problem> {
     let mut names = Vec::new();
     let mut subproblems = Vec::new();

@@ -112,7 +112,8 @@ impl State {
         Ok(AcmePlan::Register(step, binding.to_compact()))
     }
 
-    /// Plans a request that an existing account has signed with its ID (`kid`).
+    /// Plans a request that an existing account has signed with its ID (`kid`). If the request
+    /// creates an order, the order gets `new_id`.
     fn plan_for_account(
         &self,
         account: &Arc<Account>,
@@ -170,9 +171,10 @@ impl State {
             Operation::Finalize { order, csr } => {
                 self.plan_signing(account, &*find_order(order)?, &csr, now)?
             }
-            Operation::Certificate { order } => Reply(AcmeReply::Chain(
-                find_order(order)?.chain.clone().ok_or_else(Problem::not_found)?,
-            )),
+            Operation::Certificate { order } => {
+                let chain = find_order(order)?.chain.clone().ok_or_else(Problem::not_found)?;
+                Reply(AcmeReply::Chain(chain))
+            }
             Operation::Revoke { certificate, reason } => {
                 let requester = Requester::Acme { key: account.external_key, account: account.id };
                 self.plan_revocation(&certificate, reason, &account.key, Some(&requester))?

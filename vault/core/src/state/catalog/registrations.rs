@@ -32,12 +32,12 @@ impl State {
     /// Rejects a registration that conflicts with the state or exceeds a limit.
     pub fn require_registrable(&self, new: &Registration) -> Result<(), AccessRefusal> {
         // A registration outlasts its owner's session, so the groups of that session do not count.
-        let name = new.spec.service.as_str();
-        let purpose = "register with a permission that it has only through an OIDC provider's group. Grant the role to the identity itself";
-        new.owner
-            .permissions(&self.policy, self.clock)
-            .require(&to_register(new).with_action(purpose))?;
+        let purpose = "register with a permission that it has only through an OIDC provider's \
+            group. Grant the role to the identity itself";
+        let permissions = new.owner.permissions(&self.policy, self.clock);
+        permissions.require(&to_register(new).with_action(purpose))?;
 
+        let name = new.spec.service.as_str();
         if self.services.by_name(&Folded::of(name)).is_some() {
             let text = format!("{name} is one of Coffer's services: register under another name");
             return Err(RefusalKind::Invalid.with_message(text));
@@ -50,6 +50,7 @@ impl State {
         owned.retain(|instance| Some(instance.serial) != replaced);
         owned.push(new);
 
+        // Check IDs must be unique among the owner's instances on one agent.
         let on_agent = owned.iter().filter(|instance| instance.agent == new.agent);
         let mut ids = BTreeSet::new();
         for check in on_agent.flat_map(|instance| &instance.spec.checks) {

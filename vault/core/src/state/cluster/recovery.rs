@@ -29,7 +29,8 @@ impl State {
 
     /// Returns the state of a restored cluster, in which the backup's nodes are dormant. `node`
     /// takes over the labels and volumes of the manager that `replaces` names or, if that is empty,
-    /// of the backup's only node.
+    /// of the backup's only node. `epoch` is the recovery epoch, by which nodes recognize a restore
+    /// that they have not seen.
     pub fn into_restored(
         mut self,
         mut node: Node,
@@ -42,11 +43,12 @@ impl State {
             reference => Some(Arc::clone(self.find_node(reference)?)),
         };
 
-        // A Docker Engine cannot claim a record. Workers that have not returned since an earlier
+        // Keep the backup's nodes as dormant records, which their machines can claim when they
+        // return. A Docker Engine cannot claim one. Workers that have not returned since an earlier
         // restore stay dormant.
-        let records = self.nodes().map(AsRef::as_ref).filter(|node| node.engine.is_none());
-        let records = records.chain(self.restore.dormant_workers());
-        let nodes = records.map(|node| (node.id, RestoredNode::dormant(node))).collect();
+        let claimable = self.nodes().map(AsRef::as_ref).filter(|node| node.engine.is_none());
+        let dormant = claimable.chain(self.restore.dormant_workers());
+        let nodes = dormant.map(|node| (node.id, RestoredNode::dormant(node))).collect();
         self.restore =
             Restore { epoch, index: self.index, at: self.clock, nodes, ..Restore::default() };
 
@@ -214,14 +216,15 @@ impl State {
         self.reset_webhook();
 
         // Without its finished tasks, a job would run again.
-        let before = std::mem::take(&mut self.tasks);
+        let old_tasks = std::mem::take(&mut self.tasks);
         let jobs = self.services.iter().filter(|service| service.spec.is_job());
-        let tasks = jobs.flat_map(|job| before.of_service(job.id));
-        for task in tasks.filter(|task| task.status.state.has_ended()) {
+        let job_tasks = jobs.flat_map(|job| old_tasks.of_service(job.id));
+        for task in job_tasks.filter(|task| task.status.state.has_ended()) {
             self.tasks.insert(Task::clone(task));
         }
 
-        // A restore drill must not change the passwords on live servers.
+        // Pause scheduled rotations, because a restore drill must not change the passwords on live
+        // servers.
         let scheduled: Vec<_> =
             self.scheduled_secrets().map(|secret| Secret::clone(secret)).collect();
         for mut secret in scheduled {

@@ -222,17 +222,18 @@ impl State {
         let cluster = self.cluster_mut()?;
         let change = cluster.roots.change.take().ok_or(RootRefusal::NoRotation)?;
 
-        let old = std::mem::replace(&mut cluster.root_certificate, change.certificate);
+        let old_root = std::mem::replace(&mut cluster.root_certificate, change.certificate);
         cluster.root_key = change.key;
         cluster.roots.external = change.external;
         [cluster.worker_token, cluster.manager_token] = tokens;
         cluster.roots.generation = signer;
         if is_denied {
-            deny_root_key(&mut cluster.roots, &old);
+            deny_root_key(&mut cluster.roots, &old_root);
         }
 
         // Keep the cross-signed link certificates. They let a node that was offline build a chain
-        // of trust from the last root that it knew to the new one.
+        // of trust from the last root that it knew to the new one. A rotation without a link breaks
+        // that chain, so the earlier links are useless.
         if change.link.is_empty() {
             cluster.roots.links.clear();
         } else {
@@ -240,10 +241,10 @@ impl State {
             cluster.roots.links.truncate(LINKS_MAX);
         }
 
-        // For exposure reports, the old root counts as replaced only if its key is denied.
         self.pending_actions.token_changed();
         self.track_replacement(ClusterKey::WorkerToken);
         self.track_replacement(ClusterKey::ManagerToken);
+        // For exposure reports, the old root counts as replaced only if its key is denied.
         if is_denied {
             self.track_replacement(ClusterKey::RootCa);
         }
@@ -302,7 +303,9 @@ impl State {
         renewal_requested_secs.is_some() || !is_trusted
     }
 
-    /// Returns the progress and next step of the current root CA rotation.
+    /// Returns the progress and next step of the current root CA rotation, or `None` if none is
+    /// running. Until the grace period ends, a rotation that could otherwise finish waits for the
+    /// online nodes to retire their old keys.
     pub fn root_outlook(
         &self,
         leader: Option<NodeId>,
@@ -321,11 +324,12 @@ impl State {
         // Wait for nodes to retire their old keys, because until then a stolen copy of a node's
         // disk can still be used to authenticate. Do not wait for managers' peer keys while a
         // manager is down, because peer keys cannot be rotated until it is back.
-        let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
+        let are_managers_up = self.managers().all(|node| node.status != NodeStatus::Down);
         let mut missing = Vec::new();
         for node in self.nodes.values().filter(|node| is_online(node, leader)) {
-            let has_old_peer_key = are_all_up && node.raft_peer.is_changing_key();
-            if node.pins.len() > 1 || has_old_peer_key {
+            let has_old_peer_key = are_managers_up && node.raft_peer.is_changing_key();
+            let has_old_node_key = node.pins.len() > 1;
+            if has_old_node_key || has_old_peer_key {
                 missing.push(node.id);
             }
         }

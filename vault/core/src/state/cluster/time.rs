@@ -116,7 +116,7 @@ impl State {
     /// Records that the cluster's time is about to jump forward to `to`.
     fn record_gap(&mut self, to: Timestamp) {
         // Remember the expiries that were set before the gap. They must stay where they are if the
-        // time is set back.
+        // time is set back. The closure only collects them, and changes none.
         let mut earlier_expiries = OrdSet::new();
         self.map_expiries(&mut |until, _| {
             if (to..FOREVER).contains(&until) {
@@ -183,7 +183,8 @@ impl State {
     }
 
     /// Requests new certificates in place of those that are not valid yet, because the clock that
-    /// issued them has since been set back.
+    /// issued them has since been set back. Also restores the archived records of certificates
+    /// that are unexpired again.
     fn replace_future_certificates(&mut self, stamp: &Stamp, now: Timestamp) {
         let mut nodes = Vec::new();
         for node in self.nodes.values().filter(|node| node.trust.renewal_requested_secs.is_none()) {
@@ -194,6 +195,7 @@ impl State {
         }
         if !nodes.is_empty() {
             self.request_renewals(stamp, &nodes);
+            // Wake the controllers.
             self.workload_index = self.index;
         }
 
@@ -204,10 +206,10 @@ impl State {
 
         // Nodes check their tasks' certificates again when they are notified.
         let serials = self.workload.holdings.values().filter_map(|holding| holding.report.serial);
-        let holds_future = serials
+        let has_future_certificate = serials
             .filter_map(|serial| self.workload.certificate(serial))
             .any(|record| record.is_future(now.secs()));
-        if holds_future {
+        if has_future_certificate {
             self.notify_all_tasks();
         }
     }
@@ -216,7 +218,8 @@ impl State {
     fn rewind_time(&mut self, to: Timestamp) {
         let rewind = self.time.rewind(self.clock, to);
 
-        // If part of a gap remains, it needs to know the expiries that were set before it.
+        // Move the expiries. Also collect those that were set before the gap and are still to come.
+        // If part of the gap remains, a later rewind must leave them where they are.
         let mut earlier_expiries = OrdSet::new();
         self.map_expiries(&mut |until, _| {
             let moved = rewind.adjust_expiry(until);
@@ -294,17 +297,18 @@ impl State {
             change.rotation.since_secs = rewind.adjust_event_secs(change.rotation.since_secs);
         }
 
+        // The remaining times are all `Timestamp`s, so collect them and move them together.
         let backups = &mut cluster.backups;
-        let mut events = vec![&mut backups.set_at];
-        events.extend(backups.pending.iter_mut().map(|backup| &mut backup.at));
-        events.extend(backups.completed.iter_mut().map(|backup| &mut backup.at));
-        events.extend(backups.failed.iter_mut().map(|backup| &mut backup.at));
-        events.extend(cluster.audit.managers.values_mut().map(|heads| &mut heads.at));
-        events.extend(cluster.audit.findings.iter_mut().map(|finding| &mut finding.at));
+        let mut times = vec![&mut backups.set_at];
+        times.extend(backups.pending.iter_mut().map(|backup| &mut backup.at));
+        times.extend(backups.completed.iter_mut().map(|backup| &mut backup.at));
+        times.extend(backups.failed.iter_mut().map(|backup| &mut backup.at));
+        times.extend(cluster.audit.managers.values_mut().map(|heads| &mut heads.at));
+        times.extend(cluster.audit.findings.iter_mut().map(|finding| &mut finding.at));
         if let Some(webhook) = &mut cluster.webhook {
-            events.extend(&mut Arc::make_mut(webhook).status.dropped_at);
+            times.extend(&mut Arc::make_mut(webhook).status.dropped_at);
         }
-        for time in events {
+        for time in times {
             *time = rewind.adjust_event_time(*time);
         }
     }
@@ -338,28 +342,28 @@ fn rewind_meta(meta: &mut Meta, rewind: &Rewind) {
 }
 
 /// Returns a secret or config with its dates and its schedule moved.
-fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
-    let mut object = before.clone();
-    rewind_meta(&mut object.meta, rewind);
-    for version in object.versions.iter_mut() {
+fn rewind_secret(original: &Secret, rewind: &Rewind) -> Secret {
+    let mut rewound = original.clone();
+    rewind_meta(&mut rewound.meta, rewind);
+    for version in rewound.versions.iter_mut() {
         version.created_at = rewind.adjust_event_time(version.created_at);
         version.tenure = version.tenure.rewound(rewind.to);
     }
 
     // Most objects have no other dates.
-    if before.versions.lifecycle().is_none() {
-        return object;
+    if original.versions.lifecycle().is_none() {
+        return rewound;
     }
-    object.change_lifecycle(|lifecycle| {
+    rewound.change_lifecycle(|lifecycle| {
         for time in lifecycle.canary_started_at.iter_mut().chain(lifecycle.destroyed.values_mut()) {
             *time = rewind.adjust_event_time(*time);
         }
 
         for (number, deleted_at) in &mut lifecycle.deleted {
             // A deletion that is still to come keeps its date if the version predates the jump.
-            let is_new =
-                before.version(*number).is_some_and(|version| version.created_at > rewind.to);
-            if *deleted_at <= rewind.from || is_new {
+            let is_created_after_jump =
+                original.version(*number).is_some_and(|version| version.created_at > rewind.to);
+            if *deleted_at <= rewind.from || is_created_after_jump {
                 *deleted_at = rewind.adjust_expiry(*deleted_at);
             }
         }
@@ -374,5 +378,5 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
         }
     });
 
-    object
+    rewound
 }

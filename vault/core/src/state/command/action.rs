@@ -253,16 +253,17 @@ impl Action {
 }
 
 impl SecretAction {
-    /// Returns the version numbers that the action names, in the order of its objects.
+    /// Returns the version numbers that the action names, in the order of its objects. The list is
+    /// empty if it names none.
     fn versions(&self) -> Vec<u32> {
         match self {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.number).collect(),
             // Pad each step with 0, which is no version's number, to stay aligned with `objects`.
             Self::Batch(batch) => {
-                let numbers = batch.steps.iter().flat_map(|step| {
+                let padded_versions = |step: &Action| {
                     step.versions().into_iter().chain(repeat(0)).take(step.objects().len())
-                });
-                numbers.collect()
+                };
+                batch.steps.iter().flat_map(padded_versions).collect()
             }
             // The copy starts at version 1.
             Self::Copy((_, number), _) => vec![*number, 1],

@@ -28,7 +28,8 @@ const UNITS_PER_SERVICE: usize = 4;
 const UNITS_PER_SUBSCRIBER: usize = 64;
 
 impl State {
-    /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`].
+    /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`]. One unit
+    /// is roughly the cost of creating a small secret.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions are cheap or root-only")]
     pub fn cost(&self, action: &Action) -> u16 {
         // These two are lazy, because most actions need neither.

@@ -76,7 +76,7 @@ pub enum CapacityError {
 
 impl State {
     /// Returns how much memory and how many tasks an action adds. An action that only removes or
-    /// replaces something adds nothing.
+    /// replaces something adds nothing. Only changes to services can add tasks.
     pub fn growth(&self, action: &Action) -> Growth {
         let memory_bytes = match action {
             Action::Secret(SecretAction::Create(_, objects)) => {

@@ -141,7 +141,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Opens a case. If the subject has one already, this only cuts its access again.
+    /// Opens a case. If the subject already has an open one, this cuts the subject's access again,
+    /// and extends that case back to `since` if that is earlier.
     fn open_case(
         &mut self,
         stamp: &mut Stamp,
@@ -150,11 +151,11 @@ impl State {
         note: String,
     ) -> Result<(), Refusal> {
         let existing = self.exposure.open_cases().find(|case| case.subject == subject).cloned();
-        let is_by_team = stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin);
+        let is_team_caller = stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin);
         let mut case = existing.unwrap_or_else(|| Case {
             number: self.exposure.last_case.saturating_add(1),
             title: self.subject_title(&subject),
-            is_by_team: is_by_team && matches!(subject, Subject::Version(..)),
+            is_by_team: is_team_caller && matches!(subject, Subject::Version(..)),
             subject,
             since,
             opened: stamp.sign(note.clone()),
@@ -165,13 +166,14 @@ impl State {
 
         // Opening a case again can only widen it. An admin who does so takes it over from a team.
         case.since = case.since.min(since);
-        case.is_by_team &= is_by_team;
+        case.is_by_team &= is_team_caller;
         if self.has_access(&case.subject, stamp.at) {
-            // The subject's access lasts until this entry.
+            // The subject still has access, so this log entry is the one that cuts it.
             case.index = stamp.index;
         }
 
-        // Look for room first, so that a refusal changes nothing.
+        // The number of cases is limited. Choose one to evict before cutting the access, so that
+        // nothing changes if there is no room.
         let evicted = self.case_to_evict(&case)?;
         self.cut_access(stamp, &case.subject)?;
         self.freeze(stamp, &case);
@@ -249,13 +251,15 @@ impl State {
             ItemKind::Gap => "is accepted for all cases with 'coffer exposure accept-gap'",
             ItemKind::Creation => "must be removed, or kept with 'coffer exposure adopt'",
             ItemKind::Key if !is_accepted && item.state == ItemState::Exposed => {
-                "is still exposed. Close the items above it in the report, and then run the command that the report shows for it"
+                "is still exposed. Close the items above it in the report, and then run the \
+                 command that the report shows for it"
             }
             ItemKind::Certificates if !is_accepted => {
                 "closes when they are revoked with 'coffer exposure rotate'"
             }
             ItemKind::Secret | ItemKind::Duplicate if !is_accepted && self.is_current(item) => {
-                "still has an exposed value. Rotate it first, or keep it with 'coffer exposure accept'"
+                "still has an exposed value. Rotate it first, or keep it with \
+                 'coffer exposure accept'"
             }
             ItemKind::Certificates
             | ItemKind::Key
@@ -456,6 +460,7 @@ impl State {
                     self.refuse_activation(permissions, step.id, &VersionRef::Number(step.to))
                 })
             }
+            // A new version has no number to look up, but may repeat part of an exposed value.
             SecretAction::Rotate(_, versions) => versions
                 .iter()
                 .try_for_each(|new| self.refuse_value(permissions, new.id, None, &new.form)),
