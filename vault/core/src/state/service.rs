@@ -71,11 +71,11 @@ impl State {
             return self.update_volume(stamp, service, *spec);
         }
 
-        let before = Arc::new(service.spec.clone());
+        let previous_spec = Arc::new(service.spec.clone());
         let mut service = self.with_new_spec(stamp, service, *spec, Cause::Spec, String::new())?;
         // Repeating an update must not overwrite the rollback target.
-        if service.spec != *before {
-            service.previous = Some(before);
+        if service.spec != *previous_spec {
+            service.previous = Some(previous_spec);
             service.changed_by.clone_from(&stamp.author);
         }
 
@@ -204,23 +204,25 @@ impl State {
             Some(_) | None => stamp.index,
         };
 
-        // Keep only the specs that tasks may still be running.
-        let used: BTreeSet<u64> = self.tasks.live(service.id).map(|task| task.spec_index).collect();
+        // Keep the spec that is being replaced, and those that live tasks run. At the limit, drop
+        // the oldest.
+        let in_use: BTreeSet<_> = self.tasks.live(service.id).map(|task| task.spec_index).collect();
         specs.retain(|index, _| {
-            *index != spec_index && (*index == current_index || used.contains(index))
+            *index != spec_index && (*index == current_index || in_use.contains(index))
         });
         while specs.len() > FORMER_SPECS_MAX {
             specs.pop_first();
         }
 
         // A rollback is reported as an update of its own, even if the task spec stays the same.
-        let is_new = spec_index != current_index || cause == Cause::Rollback;
-        let has_outdated = used.iter().any(|index| *index != spec_index);
+        let starts_update = spec_index != current_index || cause == Cause::Rollback;
+        let has_outdated_tasks = in_use.iter().any(|index| *index != spec_index);
         let update = match service.update {
+            // A job has runs, and no rolling updates.
             _ if spec.is_job() => None,
             // An update is still in progress, and the task spec has not changed.
-            Some(update) if !is_new && update.is_in_progress() => Some(update),
-            _ if is_new || has_outdated => {
+            Some(update) if !starts_update && update.is_in_progress() => Some(update),
+            _ if starts_update || has_outdated_tasks => {
                 Some(Update::started(stamp.index, stamp.at, cause, message))
             }
             // No task needs replacing, so the status of the last finished update still applies.
@@ -242,6 +244,7 @@ impl State {
             return Err(Refusal::GrantedConfigsMissing { names });
         }
 
+        // Find each grant's version, in the order of the grants, and check that it can be served.
         let mut versions = Vec::new();
         for grant in &spec.task.grants {
             let object = self.granted_object(grant).expect("no granted object is missing");
@@ -281,7 +284,8 @@ impl State {
         if let Some(caller) = &stamp.caller {
             add_authors(&mut service.authors, caller.names());
         }
-        // The approval is for this service only, and not for any other that the entry changes.
+        // Consume the approval, so that it does not extend to other services that the same log
+        // entry changes.
         if std::mem::take(&mut stamp.approves_folders) {
             service.approver.clone_from(&stamp.author);
         }
@@ -291,7 +295,9 @@ impl State {
         let changes = before.as_ref().and_then(|before| diff_service(before, &service));
         if let Some(before) = before {
             self.unindex_grants(&before);
-            // A task whose spec is dropped has no known port.
+
+            // The service catalog depends on the name, the labels and each task's port. A task
+            // whose spec is dropped has no known port.
             let drops_spec =
                 before.earlier_specs.keys().any(|index| service.task_spec(*index).is_none());
             let is_relabeled =
@@ -334,6 +340,7 @@ impl State {
 
         self.exposure.frozen.remove(&id);
         self.restore.record_removals(&service, None);
+        // The records of its certificates outlive the service.
         self.workload_mut().records.keep_authors(service.certificate_holder(), &service.authors);
         self.unindex_grants(&service);
         self.touch_catalog(stamp, &service);
@@ -345,8 +352,8 @@ impl State {
 
         // Remove the registry credentials that a client supplied with the service. If another
         // service now uses them, the removal is refused, and they stay.
-        let registries = service.spec.task.grants.iter().filter(|grant| !grant.is_file());
-        for grant in registries {
+        let registry_grants = service.spec.task.grants.iter().filter(|grant| !grant.is_file());
+        for grant in registry_grants {
             let object = self.granted_object(grant);
             let owner = object.and_then(|object| object.labels.as_map().get(REGISTRY_AUTH_OF));
             if owner.is_some_and(|owner| *owner == name) {
@@ -395,6 +402,7 @@ impl State {
         since: u64,
         transition: UpdateTransition,
     ) {
+        // The service may have been removed since the scheduler decided.
         let Ok(service) = self.service_at_version(id, None) else { return };
         if service.update.as_ref().map_or(0, |update| update.since) != since {
             return;
@@ -408,6 +416,7 @@ impl State {
                 let update = Some(Update::started(stamp.index, stamp.at, Cause::Values, message));
                 Service { update, ..service }
             }
+            // The other transitions end an update, and there is none.
             (_, None) => return,
             (UpdateTransition::Finish, Some(update)) => {
                 let message = format!("{} completed", update.kind_name());

@@ -63,6 +63,10 @@ fn step() -> impl Strategy<Value = Step> {
     const NAME: Range<u8> = 0..8;
     const SERVICE: Range<u8> = 0..4;
     const VERSION: Range<u32> = 1..9;
+    const LIMIT: Range<u8> = 1..4;
+    // The secrets are first sealed under epoch 1.
+    const LATER_EPOCH: Range<u8> = 2..5;
+    const PINNED_VERSION: Range<u32> = 1..5;
     let manner = prop_oneof![Just(Manner::Plain), Just(Manner::Canary), Just(Manner::WrongNumber)];
 
     prop_oneof![
@@ -81,9 +85,9 @@ fn step() -> impl Strategy<Value = Step> {
         (SERVICE, SECRET, any::<bool>())
             .prop_map(|(task, secret, is_newest)| { Step::Hold { task, secret, is_newest } }),
         SERVICE.prop_map(Step::End),
-        (SECRET, 1..4_u8).prop_map(|(secret, limit)| Step::Limit { secret, limit }),
-        (SECRET, 2..5_u8).prop_map(|(secret, epoch)| Step::Reseal { secret, epoch }),
-        (SERVICE, SECRET, prop::option::of(1..5_u32))
+        (SECRET, LIMIT).prop_map(|(secret, limit)| Step::Limit { secret, limit }),
+        (SECRET, LATER_EPOCH).prop_map(|(secret, epoch)| Step::Reseal { secret, epoch }),
+        (SERVICE, SECRET, prop::option::of(PINNED_VERSION))
             .prop_map(|(service, secret, pin)| Step::CreateService { service, secret, pin }),
         SERVICE.prop_map(Step::RemoveService),
     ]
@@ -134,7 +138,9 @@ fn action(state: &State, step: &Step) -> Action {
             SecretAction::Rotate(class, versions.collect())
         }
         Step::Activate { secret, number } => {
-            SecretAction::Activate(class, vec![(id(secret), VersionRef::Number(number))], 0)
+            let canary_tasks = 0;
+            let targets = vec![(id(secret), VersionRef::Number(number))];
+            SecretAction::Activate(class, targets, canary_tasks)
         }
         Step::Rollback(secret) => SecretAction::Rollback(class, vec![id(secret)], vec![]),
         Step::Destroy { secret, number, is_forced } => {
@@ -143,11 +149,10 @@ fn action(state: &State, step: &Step) -> Action {
         }
         Step::Limit { secret, limit } => set_limit(secret, limit),
 
+        // The remaining commands are not actions on secrets.
         Step::Reseal { secret, epoch } => return reseal(state, secret, epoch),
         Step::Run(service) => return run(service),
-        Step::Hold { task, secret, is_newest } => {
-            return hold(state, task, secret, is_newest);
-        }
+        Step::Hold { task, secret, is_newest } => return hold(state, task, secret, is_newest),
         Step::End(task) => return report(task, TaskState::Failed, None, 0),
         Step::CreateService { service, secret, pin } => {
             return create_service(state, service, secret, pin);
@@ -355,22 +360,23 @@ proptest! {
     #[test]
     fn invariants_hold_after_any_command_sequence(
         steps in prop::collection::vec(step(), 1..40),
-        snapshot_after in 0..40_usize,
+        snapshot_index in 0..40_u64,
     ) {
         let mut state = cluster();
-        // Mirror the commands on a second manager, and on a third that starts from a snapshot
-        // partway through.
-        let mut second = state.clone();
-        let mut third: Option<State> = None;
+        // Mirror the commands on a second manager, and on a third that starts from a snapshot. A
+        // case takes no snapshot if none of its commands has the chosen log index.
+        let mut replica = state.clone();
+        let mut from_snapshot: Option<State> = None;
 
+        // Log entry 1 created the cluster.
         for (index, step) in (2_u64..).zip(&steps) {
             let command = at(index, action(&state, step));
             let before = state.clone();
             let applied = state.apply(index, command.clone());
-            prop_assert_eq!(&applied, &second.apply(index, command.clone()));
-            if let Some(third) = &mut third {
-                prop_assert_eq!(&applied, &third.apply(index, command));
-                invariant_prefix_totals_equal_a_recount(third);
+            prop_assert_eq!(&applied, &replica.apply(index, command.clone()));
+            if let Some(from_snapshot) = &mut from_snapshot {
+                prop_assert_eq!(&applied, &from_snapshot.apply(index, command));
+                invariant_prefix_totals_equal_a_recount(from_snapshot);
             }
 
             if matches!(applied.outcome, Outcome::Refused(_)) {
@@ -379,10 +385,10 @@ proptest! {
             check_transition(&before, &state, step);
             check_invariants(&state);
 
-            if usize::try_from(index).unwrap() == snapshot_after {
-                third = Some(restored(&state));
+            if index == snapshot_index {
+                from_snapshot = Some(restored(&state));
             }
         }
-        prop_assert_eq!(format!("{state:?}"), format!("{second:?}"));
+        prop_assert_eq!(format!("{state:?}"), format!("{replica:?}"));
     }
 }

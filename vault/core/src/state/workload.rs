@@ -81,7 +81,8 @@ impl State {
                 vec![RequiredPermission::new(Verb::Write, Kind::Service, self.holder_name(*id))]
             }
             CertAction::PutProfile(..) | CertAction::RemoveProfile(_) => {
-                let purpose = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
+                let purpose = "change certificate profiles: a profile can allow any name, so \
+                               that needs the admin role over '*'";
                 vec![RequiredPermission::on_all(Verb::Write, Kind::Cert).with_action(purpose)]
             }
             // The cluster proposes these itself, or on behalf of an admin over the whole cluster.
@@ -123,13 +124,13 @@ impl State {
             CertAction::RemoveProfile(name) => self.remove_profile(stamp, &name)?,
             CertAction::Replace(new) => self.replace_signer(stamp, *new)?,
             CertAction::Advance(version) => {
-                let next =
-                    self.authority_at(version)?.with_next_phase(stamp.index, stamp.at.secs());
+                let authority = self.authority_at(version)?;
+                let next = authority.with_next_phase(stamp.index, stamp.at.secs());
                 self.set_authority(stamp, next);
             }
             CertAction::Abort(version) => {
-                let next =
-                    self.authority_at(version)?.with_active_root_only(stamp.index, stamp.at.secs());
+                let authority = self.authority_at(version)?;
+                let next = authority.with_active_root_only(stamp.index, stamp.at.secs());
                 self.set_authority(stamp, next);
             }
             CertAction::RequestCa(id, key) if self.workload.requested_key.is_none() => {
@@ -138,9 +139,10 @@ impl State {
             }
             // Keep the key of a request that is still waiting to be signed.
             CertAction::RequestCa(..) => {}
-            CertAction::Sweep(now_secs) => {
+            CertAction::Sweep(until_secs) => {
                 let is_on_hold = self.time.hold.is_some();
-                self.workload_mut().records.sweep(now_secs.min(stamp.at.secs()), is_on_hold);
+                // Never sweep past the time of this log entry.
+                self.workload_mut().records.sweep(until_secs.min(stamp.at.secs()), is_on_hold);
                 self.drop_unused_signers();
             }
         }
@@ -170,12 +172,14 @@ impl State {
         let profile = self.workload.profile(&request.profile)?;
         profile.check_request(request)?;
         if let Requester::Task { task, node, .. } = request.requester {
+            // A node may only get certificates for its own tasks.
             self.task_on(node, task)?;
         }
 
-        let is_current =
-            self.workload.authority.as_ref().is_some_and(|ca| ca.active == record.issuer)
-                && profile.version == record.profile_version;
+        // `NumberTaken` is the refusal that makes the manager retry.
+        let authority = self.workload.authority.as_ref();
+        let is_current = authority.is_some_and(|authority| authority.active == record.issuer)
+            && profile.version == record.profile_version;
         if !is_current || self.workload.certificate(*serial).is_some() {
             return Err(Refusal::NumberTaken);
         }
@@ -183,9 +187,9 @@ impl State {
 
         let requester = request.requester_name();
         let until = Timestamp::from_secs(record.expiry_secs).to_second();
-        let profile = &request.profile;
+        let profile_name = &request.profile;
         let event = format!(
-            "issued certificate {serial} to {requester} from profile {profile} until {until}"
+            "issued certificate {serial} to {requester} from profile {profile_name} until {until}"
         );
         let detail = EventDetail { event: &event, names: Some(&request.names_text()) }.to_string();
         stamp.audit_kind = Some(ClusterAction::CertificateIssued);
@@ -244,8 +248,8 @@ impl State {
         stamp.audit_kind = Some(ClusterAction::CertificateRevoked);
         stamp.audit_certificate(request, detail);
 
-        let revoked = Some(Revocation { serial, at_secs: stamp.at.secs(), reason });
-        self.workload_mut().records.update(serial, |record| record.revoked = revoked);
+        let revocation = Revocation { serial, at_secs: stamp.at.secs(), reason };
+        self.workload_mut().records.update(serial, |record| record.revoked = Some(revocation));
         self.workload_mut().revocation_index = stamp.index;
 
         // Make the service's nodes ask for a replacement.
@@ -323,8 +327,8 @@ impl State {
             (Err(_), None) => {}
         }
 
-        let names = [&profile.spec().dns[..], &profile.spec().ip].concat().join(", ");
-        stamp.audit(format!("profile {name} allows {names}"));
+        let allowed_names = [&profile.spec().dns[..], &profile.spec().ip].concat().join(", ");
+        stamp.audit(format!("profile {name} allows {allowed_names}"));
         profile.version = stamp.index;
         self.workload_mut().profiles.insert(name, Arc::new(profile));
         Ok(())
@@ -363,12 +367,15 @@ impl State {
 
     /// Installs a new signing CA, possibly under a new root, and stores its keys.
     fn replace_signer(&mut self, stamp: &mut Stamp, new: Replacement) -> Result<(), Refusal> {
-        // The manager prepared the CA for one version of the authority, or for 0 if there was none.
+        // `expected` is the version of the authority that the manager saw, or 0 if there was none.
+        // If it has changed since, `NumberTaken` makes the manager retry.
         let current = self.workload.authority.as_deref();
         if current.map_or(0, |authority| authority.version) != new.expected {
             return Err(Refusal::NumberTaken);
         }
+
         let next = Authority::with_replacement(current, &new, stamp.index, stamp.at.secs())?;
+        // The result must contain its signers and the root of every CA.
         if !next.is_complete() {
             return Err(Refusal::OutOfSequence);
         }
@@ -383,8 +390,8 @@ impl State {
         // If the key that was waiting to be signed is the new signer's, the request is complete.
         workload.requested_key.take_if(|id| *id == new.signer.id);
         if new.is_immediate {
-            // A thief who has the CA's keys may also have the one that was waiting to be signed,
-            // and the HMAC keys of ACME.
+            // An immediate replacement assumes that the CA's keys were stolen. The thief may also
+            // have the key that was waiting to be signed, and the HMAC keys of ACME.
             if let Some(id) = workload.requested_key.take() {
                 workload.keys.remove(&id);
             }

@@ -163,13 +163,14 @@ impl State {
         for grant in &service.spec.task.grants {
             let is_direct = grant.object == object;
             if is_direct && grant.variable.is_some() && !service.spec.is_volume() {
-                blind_spots.insert(format!(
-                    "{name} receives the value in an environment variable, so reads are not recorded"
-                ));
+                let delivery = "receives the value in an environment variable";
+                blind_spots.insert(format!("{name} {delivery}, so reads are not recorded"));
             }
+
+            // Any template counts, whether or not it refers to the object.
             if !is_direct && self.any_value(grant.object).is_some_and(|other| other.is_template) {
-                blind_spots
-                    .insert(format!("{name} may read it through the template {}", grant.name));
+                let template = &grant.name;
+                blind_spots.insert(format!("{name} may read it through the template {template}"));
             }
         }
         blind_spots
@@ -191,15 +192,15 @@ impl State {
 
     /// Collects the node and rotation problems that `coffer status` warns about.
     pub fn delivery_problems(&self, now: Timestamp) -> DeliveryProblems {
-        let down = self
-            .nodes()
-            .filter(|node| node.role == Role::Worker && node.status == NodeStatus::Down);
+        let workers = self.nodes().filter(|node| node.role == Role::Worker);
+        let down = workers.filter(|node| node.status == NodeStatus::Down);
         let mut problems = DeliveryProblems {
             down_workers: down.map(|node| node.hostname.clone()).collect(),
             slow_to_stop: self.slow_to_stop(now),
             ..DeliveryProblems::default()
         };
 
+        self.add_folder_problems(&mut problems);
         self.add_volume_problems(&mut problems);
         self.add_restore_problems(&mut problems);
         self.add_holder_problems(&mut problems, now);
@@ -207,10 +208,9 @@ impl State {
         self.add_canary_problems(&mut problems);
 
         // A round that is late has a failure, and its own warning.
-        let on_time = self
+        problems.waiting_rounds = self
             .scheduled_secrets()
-            .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()));
-        problems.waiting_rounds = on_time
+            .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()))
             .filter_map(|secret| Some((secret.name.clone(), self.round_waits_for(secret)?)))
             .collect();
         problems
@@ -244,25 +244,23 @@ impl State {
     fn add_holder_problems(&self, problems: &mut DeliveryProblems, now: Timestamp) {
         // Listing holders is expensive, so examine only the objects that have an old version in use
         // or a failed task.
-        let consumed = self.volume_reports().flat_map(|(_, report)| report.held());
-        let held = self.tasks.iter().flat_map(|task| task.held.iter().chain(&task.opened));
-        let old = held.chain(consumed).filter(|held| {
-            self.any_value(held.object).is_some_and(|object| !is_latest(object, held))
-        });
-        let old: BTreeSet<_> = old.map(|held| held.object).collect();
+        let outdated = self.objects_with_outdated_holders();
+        let mut suspects = outdated.clone();
+        for task in self.tasks.iter() {
+            let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+            if has_failed && let Some(spec) = self.task_spec(task) {
+                suspects.extend(spec.grants.iter().map(|grant| grant.object));
+            }
+        }
 
-        let failed = self
-            .tasks
-            .iter()
-            .filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
-        let grants = failed.filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
-        let suspects = grants.map(|grant| grant.object).chain(old.iter().copied());
-
-        for (class, object) in self.values_of(suspects.collect()) {
+        for (class, object) in self.values_of(suspects) {
             let groups = self.holders(object);
             let holders: Vec<_> = groups.values().flat_map(|group| &group.holders).collect();
+
+            // A holder lags if it needs an outdated version, and either waits for an operator or
+            // has been pending for too long.
             let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
-            let is_lagging = old.contains(&object.id)
+            let is_lagging = outdated.contains(&object.id)
                 && holders.iter().any(|holder| {
                     let is_stuck = holder.needs_operator() || (is_late && holder.is_pending());
                     is_stuck && holder.needed.iter().any(|held| !is_latest(object, held))
@@ -273,11 +271,22 @@ impl State {
             } else if holders.iter().any(|holder| holder.state == HolderState::Stale) {
                 problems.stale.push((class, object.name.to_string()));
             }
+
             let mut tasks = holders.iter().filter(|holder| holder.kind == HolderKind::Task);
             if tasks.any(|task| task.state == HolderState::Failing) {
                 problems.failing_tasks.push((class, object.name.to_string()));
             }
         }
+    }
+
+    /// Returns the secrets and configs of which a task, container or unit has an outdated version.
+    fn objects_with_outdated_holders(&self) -> BTreeSet<ObjectId> {
+        let in_volumes = self.volume_reports().flat_map(|(_, report)| report.held());
+        let in_tasks = self.tasks.iter().flat_map(|task| task.held.iter().chain(&task.opened));
+        let outdated = in_tasks.chain(in_volumes).filter(|held| {
+            self.any_value(held.object).is_some_and(|object| !is_latest(object, held))
+        });
+        outdated.map(|held| held.object).collect()
     }
 
     /// Adds what the nodes that are up say about their containers and units.
@@ -310,7 +319,7 @@ impl State {
         volume: &str,
         problems: &mut DeliveryProblems,
     ) {
-        let ReportedHolder { kind, name, failure, mistake, missing_volume, .. } = holder;
+        let ReportedHolder { kind, name, failure, .. } = holder;
         let is_down = failure.as_ref().is_some_and(|failure| failure.is_down);
         let problem = |remark: String| HolderProblem {
             volume: volume.to_owned(),
@@ -321,22 +330,21 @@ impl State {
         if failure.is_some() {
             problems.failing_holders.push(problem(String::new()));
         }
-        if !mistake.is_empty() {
-            problems.mistyped_holders.push(problem(format!(" ({mistake})")));
-        }
-        if !holder.missing_value.is_empty() {
-            problems.holders_without_values.push(problem(format!(" ({})", holder.missing_value)));
-        }
-        if !holder.overridden.is_empty() {
-            problems.overridden_holders.push(problem(format!(" ({})", holder.overridden)));
-        }
-        if !missing_volume.is_empty() {
-            problems.unrestartable_holders.push(problem(format!(" (volume {missing_volume})")));
+
+        for (list, label, text) in [
+            (&mut problems.mistyped_holders, "", &holder.mistake),
+            (&mut problems.holders_without_values, "", &holder.missing_value),
+            (&mut problems.overridden_holders, "", &holder.overridden),
+            (&mut problems.unrestartable_holders, "volume ", &holder.missing_volume),
+        ] {
+            if !text.is_empty() {
+                list.push(problem(format!(" ({label}{text})")));
+            }
         }
     }
 
-    /// Adds the problems with followed folders, and with the placement and the copies of volumes.
-    fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
+    /// Adds the volumes and services that do not have everything in the folders that they follow.
+    fn add_folder_problems(&self, problems: &mut DeliveryProblems) {
         let subscribers =
             self.services.iter().filter(|service| !service.spec.live_folders().is_empty());
         for service in subscribers.filter(|service| self.has_folder_problems(service)) {
@@ -347,7 +355,10 @@ impl State {
             };
             list.push(service.spec.name.to_string());
         }
+    }
 
+    /// Adds the problems with the variables, placement and copies of volumes, and with the driver.
+    fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
         let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
         let unused = uses.filter(|usage| usage.holders.iter().any(|holder| holder.lacks_variables));
         let unused: BTreeSet<_> = unused.map(|usage| usage.volume.clone()).collect();

@@ -110,7 +110,8 @@ impl State {
             .any(|paused_index| job.spec_index <= paused_index)
     }
 
-    /// Takes a step, and describes it for the audit log.
+    /// Takes a step, and describes it for the audit log, where the text follows the word
+    /// "rotation". The caller stores the changes to `rotation`.
     fn take_step(
         &mut self,
         stamp: &mut Stamp,
@@ -119,6 +120,7 @@ impl State {
         due: DueStep,
     ) -> Result<String, Refusal> {
         Ok(match due {
+            // `Create` never gets here: `act_on_rotation` handles it, since it needs a new version.
             DueStep::Begin | DueStep::Create => {
                 rotation.enter(RoundStep::Waiting, stamp.at);
                 "started".to_owned()

@@ -17,6 +17,8 @@ use crate::words::quoted;
 
 /// The time that an open may take to be reported.
 const STALE_GRACE_SECS_MIN: u64 = 5;
+/// A stale holder has the schedule's interval, divided by this, to reload before it is reported.
+const STALE_GRACE_DIVISOR: u64 = 10;
 
 /// Something that a round must wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,26 +101,28 @@ impl State {
 impl HolderSearch<'_> {
     /// Returns the most urgent blocker among all holders, or `None` if the round may go on.
     fn run(&self) -> Option<Blocker> {
-        if self.secret.rotation().is_some_and(|rotation| rotation.is_forced) {
+        let Self { state, secret, .. } = self;
+        // An operator has told this round not to wait for its holders.
+        if secret.rotation().is_some_and(|rotation| rotation.is_forced) {
             return None;
         }
 
-        let state = self.state;
-        let id = self.secret.id;
-        let mut services = state.services_holding(id);
-        services.retain(|service| !state.is_left_behind(self.secret, *service));
+        let mut services = state.services_holding(secret.id);
+        services.retain(|service| !state.is_left_behind(secret, *service));
 
         // Tasks that have exited count, because a volume's files outlive its task.
         let tasks = services.iter().flat_map(|service| state.tasks.of_service(*service));
-        let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
-        let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
+        let reporting_nodes = state.volume_reports.holding(secret.id).map(|(node, _)| node);
+        let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(reporting_nodes).collect();
 
         let mut blockers = Vec::new();
-        let groups = state.holders(self.secret);
+        let groups = state.holders(secret);
         for (name, group) in groups.iter().filter(|(name, _)| self.waits_for(name)) {
             let holders = group.holders.iter();
             blockers.extend(holders.filter_map(|holder| self.holder_blocker(name, holder)));
         }
+
+        // The known holders are not enough: a node may have some that it has not reported.
         blockers.extend(services.iter().filter_map(|service| self.find_task_blocker(*service)));
         blockers.extend(nodes.into_iter().filter_map(|node| self.find_volume_blocker(node)));
         most_urgent(blockers.into_iter())
@@ -142,6 +146,7 @@ impl HolderSearch<'_> {
     fn find_task_blocker(&self, id: ServiceId) -> Option<Blocker> {
         let Self { state, secret, expected } = self;
         let service = state.services.get(id.object());
+        // A round does not wait for jobs to receive the pending version.
         if expected.is_standby && service.is_some_and(|service| service.spec.is_job()) {
             return None;
         }
@@ -149,6 +154,7 @@ impl HolderSearch<'_> {
         let mut grants =
             service.iter().flat_map(|service| service.task_specs()).flat_map(|spec| &spec.grants);
         let is_granted = grants.any(|grant| grant.delivers(expected));
+        // A task that has not seen this log index may still get an unexpected version.
         let moved_index = state.last_move(secret, id, |number| number != expected.version);
 
         let blocking = state.tasks.of_service(id).filter(|task| {
@@ -158,7 +164,8 @@ impl HolderSearch<'_> {
             let is_lost = is_granted && state.is_lost(task);
             is_in_transit || is_lost
         });
-        // Prefer a node that is down, because that is reported at once.
+
+        // Prefer a node that is down (`false` sorts first), because that is reported at once.
         let task = blocking.min_by_key(|task| (!self.is_down(task.node), task.node))?;
 
         let name = state.holder_name(id);
@@ -201,6 +208,7 @@ impl HolderSearch<'_> {
 
     /// Returns a blocker if the round must wait for this holder in the service or volume `service`.
     fn holder_blocker(&self, service: &str, holder: &Holder) -> Option<Blocker> {
+        // A round does not wait for jobs to receive the pending version.
         let is_job = self.state.service_named(service).is_some_and(|found| found.spec.is_job());
         if self.expected.is_standby && is_job {
             return None;
@@ -214,19 +222,20 @@ impl HolderSearch<'_> {
             return None;
         }
 
+        // A stale holder has the new files, but its program has not opened them.
         let is_stale = holder.state == HolderState::Stale && !holder.is_pending();
-        let name = if holder.kind == HolderKind::Task && !is_stale {
+        let description = if holder.kind == HolderKind::Task && !is_stale {
             format!("a task of {service}")
         } else {
             format!("{} {}", holder.kind, holder.name)
         };
 
         let advice = if is_stale { holder.reason() } else { advice_for(service, holder) };
-        let mut blocker = self.lagging_holder_blocker(service, &name, holder.node, &advice);
+        let mut blocker = self.lagging_holder_blocker(service, &description, holder.node, &advice);
         if is_stale {
-            // The program may still reload by itself. Give it a tenth of the interval.
+            // The program may still reload by itself, so give it a part of the interval.
             blocker.grace_secs = self.secret.rotation().map_or(0, |rotation| {
-                (rotation.schedule.every_secs / 10).max(STALE_GRACE_SECS_MIN)
+                (rotation.schedule.every_secs / STALE_GRACE_DIVISOR).max(STALE_GRACE_SECS_MIN)
             });
         } else if holder.has_failed() && holder.kind != HolderKind::Task {
             // Waiting will not help, so report it at once.

@@ -236,7 +236,8 @@ impl State {
         for name in ids.iter().filter_map(|id| Some(&self.trash.get(*id)?.secret.name)) {
             if self.secrets().by_name(&name.folded()).is_some() {
                 return Err(invalid(format!(
-                    "cannot undelete {name}: a secret with that name already exists. Rename it first with 'coffer secret mv'"
+                    "cannot undelete {name}: a secret with that name already exists. \
+                     Rename it first with 'coffer secret mv'"
                 )));
             }
             if !names.insert(name.folded()) {
@@ -251,7 +252,8 @@ impl State {
             secret.meta = stamp.updated(secret.meta);
             secret.pause_rotation(stamp.index);
 
-            // Its versions count as new ones, and no longer as those in the trash.
+            // `update` counts the versions as those of a new secret. They were already counted in
+            // the trash, so release that count.
             self.exposure.sightings.update(None, &mut secret, stamp.at);
             self.exposure.sightings.release_all(&secret);
             self.reopen_cases(&secret);

@@ -54,6 +54,12 @@ impl Holder {
             ChangeState::Done
         }
     }
+
+    /// Returns a key that sorts the worst holder last. For the same effect on the change, a failing
+    /// holder is worse than one that waits for it, and a program is worse than a copy of a volume.
+    fn severity(&self) -> (ChangeState, HolderState, bool) {
+        (self.change_state(), self.state, self.kind != HolderKind::Volume)
+    }
 }
 
 impl State {
@@ -91,7 +97,8 @@ impl State {
         let nodes = self.volume_uses(name).map(|(node, _)| node).chain(self.nodes_running(volume));
         let blind_spots = self.holder_blind_spots(nodes.collect(), |usage| usage.volume == name);
 
-        let mut copies = Vec::new();
+        // A copy that does not have the new files is judged like a holder that is behind.
+        let mut lagging_copies = Vec::new();
         for copy in self.copies(volume) {
             let cause = match copy.state {
                 CopyState::Updating => Cause::Delivering,
@@ -102,13 +109,13 @@ impl State {
                     continue;
                 }
             };
-            copies.push(Holder::copy_behind(name, copy.node, cause));
+            lagging_copies.push(Holder::copy_behind(name, copy.node, cause));
         }
 
         // Until every node has the files, a failure may still be that of an earlier change.
-        let is_updating = copies.iter().any(|copy| !copy.has_failed());
+        let is_updating = lagging_copies.iter().any(|copy| !copy.has_failed());
         let mut judged: Vec<_> =
-            copies.iter().chain(holders.values()).map(|holder| (name, holder)).collect();
+            lagging_copies.iter().chain(holders.values()).map(|holder| (name, holder)).collect();
         if is_updating {
             judged.retain(|(_, holder)| !holder.has_failed());
         }
@@ -118,10 +125,8 @@ impl State {
     /// Derives a verdict from the worst holder. Each holder is paired with the name of its service
     /// or volume.
     fn judge(&self, holders: &[(&str, &Holder)], blind_spots: Vec<String>) -> Verdict {
-        // Among equals, name a failing holder and not one that waits for it, and then the first.
-        let worst = holders.iter().rev().max_by_key(|(_, holder)| {
-            (holder.change_state(), holder.state, holder.kind != HolderKind::Volume)
-        });
+        // `max_by_key` returns the last of equal holders, so reverse them to name the first.
+        let worst = holders.iter().rev().max_by_key(|(_, holder)| holder.severity());
         let mut verdict = Verdict { blind_spots, ..Verdict::default() };
         if let Some(&(name, holder)) = worst
             && holder.change_state() != ChangeState::Done
@@ -140,6 +145,7 @@ impl State {
         for volume in failed.map(|(name, _)| *name).collect::<BTreeSet<_>>() {
             self.suggest_rollbacks(volume, &mut verdict.rollbacks);
         }
+
         let paused = holders.iter().find(|(_, holder)| holder.cause == Some(Cause::RestartsPaused));
         verdict.paused_volume = paused.map(|(name, _)| (*name).to_owned());
         verdict

@@ -120,37 +120,34 @@ impl State {
     }
 
     /// Rejects a change that takes a volume from a node that has, or may have, holders of it.
-    /// `after` is the state with that change applied.
+    /// `after` is the state with that change applied. The error names a holder only if
+    /// `permissions` allow the caller to see its volume.
     pub fn refuse_displacement(
         &self,
         after: &Self,
         permissions: &Permissions,
     ) -> Result<(), VolumeInUse> {
         let mut holders = Vec::new();
-        let uses = self
-            .volume_reports()
-            .flat_map(|(id, report)| report.volumes.iter().map(move |usage| (id, report, usage)));
-        for (id, report, usage) in uses {
+        let uses = self.volume_reports().flat_map(|(node, report)| {
+            report.volumes.iter().map(move |usage| (node, report, usage))
+        });
+        for (node, report, usage) in uses {
             let volume = &usage.volume;
-            let is_displaced = self.places(volume, id) && !after.places(volume, id);
+            let is_displaced = self.places(volume, node) && !after.places(volume, node);
             if !is_displaced {
                 continue;
             }
 
             let reported = usage.holders.iter();
-            let mut names: Vec<_> =
-                reported.map(|holder| format!("{} {}", holder.kind, holder.name)).collect();
-            if usage.is_truncated || !report.blind_spot.is_empty() {
-                names.push("unknown holders".to_owned());
-            }
+            let names = reported.map(|holder| format!("{} {}", holder.kind, holder.name));
+            let is_incomplete = usage.is_truncated || !report.blind_spot.is_empty();
+            let names = names.chain(is_incomplete.then(|| "unknown holders".to_owned()));
 
-            let node = self.node_name(id);
+            let host = self.node_name(node);
             if permissions.may(Verb::See, Kind::Service, volume) {
-                let location = format!("on {node} (volume {volume})");
-                holders.extend(names.iter().map(|name| format!("{name} {location}")));
+                holders.extend(names.map(|name| format!("{name} on {host} (volume {volume})")));
             } else {
-                let hidden = format!("a holder on {node} (hidden from you)");
-                holders.extend(std::iter::repeat_n(hidden, names.len()));
+                holders.extend(names.map(|_| format!("a holder on {host} (hidden from you)")));
             }
         }
 

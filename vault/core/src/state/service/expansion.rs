@@ -139,12 +139,12 @@ impl State {
         let mut expanded = self.without_followed_grants(spec);
 
         let mut selection = Selection::new(self, &expanded, present);
+        // Without approval, a secret may not even take the name of one that is gone.
         let is_unapproved = additions == Additions::None;
         #[cfg(any(test, feature = "planted"))]
         let is_unapproved =
             is_unapproved && !crate::planted::on(crate::planted::Bug::VacatedNameApproves);
         if is_unapproved {
-            // Without approval, a secret may not even take the name of one that is gone.
             selection.vacated.clear();
         }
 
@@ -245,13 +245,14 @@ impl<'a> Selection<'a> {
     /// Starts with the paths and variables that `spec` sets itself. `present` are the grants from
     /// before the change.
     fn new(state: &State, spec: &'a ServiceSpec, present: &'a [Grant]) -> Self {
-        let followed = present.iter().filter(|grant| grant.is_followed());
-        let literals = spec.task.env.iter().filter_map(|entry| entry.split('=').next());
-        let literals = literals.filter_map(|name| VariableName::parse(name).ok());
-        let variables = spec.task.grants.iter().filter_map(|grant| grant.variable.clone());
+        // The spec sets variables through `NAME=value` entries, and through its own grants.
+        let env_names = spec.task.env.iter().filter_map(|entry| entry.split('=').next());
+        let env_variables = env_names.filter_map(|name| VariableName::parse(name).ok());
+        let granted_variables = spec.task.grants.iter().filter_map(|grant| grant.variable.clone());
 
         // A grant is gone if its secret was removed, or is no longer at that path in a followed
         // folder.
+        let followed = present.iter().filter(|grant| grant.is_followed());
         let (remaining, gone): (Vec<_>, Vec<_>) = followed.clone().partition(|grant| {
             let mut folders = spec.task.environment.folders.iter();
             state.secrets().get(grant.object).is_some()
@@ -268,7 +269,7 @@ impl<'a> Selection<'a> {
                 .map(|grant| ((grant.object, grant.target.as_str()), grant))
                 .collect(),
             paths: spec.paths().chain([INDEX_FILE, FIELDS_DIR]).collect(),
-            variables: variables.chain(literals).collect(),
+            variables: granted_variables.chain(env_variables).collect(),
             grants: Vec::new(),
             problems: Vec::new(),
         }
@@ -308,6 +309,7 @@ impl<'a> Selection<'a> {
         candidates
             .sort_by_cached_key(|(secret, path)| !self.delivered.contains_key(&(secret.id, path)));
 
+        // The secret in this folder that sets each variable.
         let mut sources = BTreeMap::new();
         for (secret, path) in candidates {
             match self.grant_for(state, secret, path, &sources) {
@@ -345,6 +347,7 @@ impl<'a> Selection<'a> {
             return Err(Omission::Template);
         }
 
+        // Only a new secret has to yield to those of an earlier folder.
         let is_delivered = self.delivered.contains_key(&(secret.id, path));
         let conflicts = !is_delivered && self.conflicts_with_earlier_folder(state, secret, path);
         if conflicts || !self.has_room_for(path) {
@@ -354,8 +357,10 @@ impl<'a> Selection<'a> {
 
         let environment = &self.spec.task.environment;
         if environment.tag.is_some() {
-            // Only a placeholder can use the secret, so its name needs no approval.
-            return self.hold_back_unfit(state, secret, grant, false).map(Some);
+            // A volume with a tag fills in placeholders and sets no variables itself, so only the
+            // value is checked, and not the name.
+            let needs_word = false;
+            return self.hold_back_unfit(state, secret, grant, needs_word).map(Some);
         }
         if !environment.has_variables {
             return Ok(Some(grant));
@@ -363,6 +368,7 @@ impl<'a> Selection<'a> {
 
         let variable = variable_for(path).ok_or(Omission::Name)?;
         if self.variables.contains(&variable) {
+            // The spec itself, or a later folder, overrides it.
             return Ok(None);
         }
         if let Some(other) = sources.get(&variable) {
@@ -373,7 +379,8 @@ impl<'a> Selection<'a> {
             return Err(Omission::Dangerous(variable));
         }
 
-        // An interactive shell runs the file that `ENV` names, so it may only be one plain word.
+        // `STAGE` is the variable `ENV`. An interactive shell runs the file that it names, so its
+        // value may only be one plain word.
         let needs_word = !is_allowed && variable.as_str() == STAGE;
         let grant = self.hold_back_unfit(state, secret, grant, needs_word)?;
         Ok(Some(Grant { variable: Some(variable), ..grant }))

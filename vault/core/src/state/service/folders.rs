@@ -78,18 +78,18 @@ impl Permissions {
     /// Describes who follows the folders of these names, and which of the names they do not get.
     pub fn folder_notices(&self, state: &State, names: &BTreeSet<&str>) -> FolderNotices {
         let mut notices = FolderNotices::default();
-        for (subscriber, service) in self.subscribers(state, names.iter().copied()) {
+        for (description, service) in self.subscribers(state, names.iter().copied()) {
             // Finding a subscriber's problems reads its folders again, so examine only the first
             // few.
             if notices.subscribers.len() < EXAMINED_SUBSCRIBERS_MAX {
                 let problems = state.folder_problems(service);
                 let relevant = problems.iter().filter(|problem| problem.affects(names));
                 let texts = relevant.map(|problem| self.describe_problem(service, problem));
-                notices.warnings.extend(texts.map(|text| format!("{subscriber}: {text}")));
+                notices.warnings.extend(texts.map(|text| format!("{description}: {text}")));
                 notices.warnings.extend(self.describe_unused(state, service, names));
             }
 
-            notices.subscribers.push(subscriber);
+            notices.subscribers.push(description);
             if service.spec.is_volume()
                 && self.may(Verb::See, Kind::Service, service.spec.name.as_str())
             {
@@ -282,7 +282,8 @@ impl State {
         })
     }
 
-    /// Gives a requested spec the grants of its folders.
+    /// Gives a requested spec the grants of its folders. `existing` is the service or volume that
+    /// is being updated, or `None` for a new one.
     pub(super) fn resolve_folders(
         &self,
         stamp: &Stamp,
@@ -297,15 +298,13 @@ impl State {
 
         self.check_new_folders(existing, &spec)?;
 
-        // Scaling or restarting a pinned service keeps its versions.
-        let before = existing.map(|service| &service.spec.task);
-        let is_kept = before.is_some_and(|before| {
-            task.follow == Follow::Pinned
-                && **before == TaskSpec { forced: before.forced, ..TaskSpec::clone(task) }
-        });
-        if is_kept {
-            let is_incomplete = existing.is_some_and(|service| service.is_incomplete);
-            return Ok(Expansion { spec, problems: Vec::new(), is_incomplete });
+        // Scaling or restarting a pinned service keeps its versions. A restart changes only
+        // `forced`, so leave that out of the comparison.
+        if task.follow == Follow::Pinned
+            && let Some(Service { spec: stored, is_incomplete, .. }) = existing
+            && *stored.task == (TaskSpec { forced: stored.task.forced, ..TaskSpec::clone(task) })
+        {
+            return Ok(Expansion { spec, problems: Vec::new(), is_incomplete: *is_incomplete });
         }
 
         // New secrets need the approval of this caller, or that of an earlier one who still has the
@@ -315,10 +314,11 @@ impl State {
             Some(service) => self.is_approved(service, &spec),
             None => stamp.approves_folders,
         };
-        let expansion = self.expand(&spec, before.map_or(&[], |task| &task.grants), may_add);
+        let stored_task = existing.map(|service| &service.spec.task);
+        let expansion = self.expand(&spec, stored_task.map_or(&[], |task| &task.grants), may_add);
 
         // Folders that have merely grown too large must not block an unrelated update.
-        let is_changed = before.is_none_or(|before| before.environment != task.environment);
+        let is_changed = stored_task.is_none_or(|stored| stored.environment != task.environment);
         if is_changed && expansion.problems.contains(&FolderProblem::Outgrown) {
             let text = format!("{} {}: {}", spec.kind(), spec.name, FolderProblem::Outgrown);
             return Err(invalid(text));
@@ -396,6 +396,7 @@ impl State {
         let meta = stamp.updated(before.meta);
         let service = Service { meta, is_incomplete, ..before.clone() };
         self.restore.record_removals(&service, Some(&spec));
+
         // A volume changes in place, while a service needs a rolling update.
         let changed = if spec.is_volume() {
             Service { spec, ..service }

@@ -121,9 +121,10 @@ impl State {
         }
     }
 
-    /// If a filtered report says only that programs have opened the newest versions, returns the
-    /// log index of the latest change to those objects. Such a report can wait, because the
-    /// programs merely stay stale or settling until it is stored.
+    /// Returns the log index of the latest change to the objects in a filtered report, if all that
+    /// the report says is that programs have opened the newest versions. Storing such a report can
+    /// wait, because the programs merely stay stale or settling until then. Returns `None` for any
+    /// other report.
     pub fn caught_up_with(&self, node: NodeId, report: &HolderReport) -> Option<u64> {
         // The versions that each program had opened before, and has opened now.
         let mut changes = Vec::new();
@@ -139,14 +140,15 @@ impl State {
             }
         }
 
-        for (before, after) in &changes {
-            let mut pairs = before.iter().zip(*after);
-            if before.len() != after.len() || !pairs.all(|(old, new)| self.is_reload(old, new)) {
+        // A program that has opened more or fewer files has done more than reload.
+        for (old, new) in &changes {
+            let mut versions = old.iter().zip(*new);
+            if old.len() != new.len() || !versions.all(|(old, new)| self.is_reload(old, new)) {
                 return None;
             }
         }
 
-        let opened = changes.into_iter().flat_map(|(_, after)| after);
+        let opened = changes.into_iter().flat_map(|(_, new)| new);
         opened.filter_map(|held| Some(self.any_value(held.object)?.meta.version_index)).max()
     }
 
@@ -182,46 +184,51 @@ impl State {
         report: VolumeReport,
         now: Timestamp,
     ) -> Option<VolumeReport> {
+        // Ignore a node that is no longer a member.
         self.node(node)?;
         let empty = VolumeReport::default();
-        let before = self.volume_report(node).unwrap_or(&empty);
+        let stored = self.volume_report(node).unwrap_or(&empty);
 
-        let mut volumes: BTreeSet<_> =
-            before.volumes.iter().map(|usage| usage.volume.clone()).collect();
-        let mut objects: BTreeSet<_> = before.held().map(|held| held.object).collect();
+        let mut allowed_volumes: BTreeSet<_> =
+            stored.volumes.iter().map(|usage| usage.volume.clone()).collect();
+        let mut allowed_objects: BTreeSet<_> = stored.held().map(|held| held.object).collect();
         for task in self.tasks.on_node(node) {
-            volumes.insert(self.holder_name(task.service));
-            objects.extend(self.task_spec(task).into_iter().flat_map(|spec| openable(spec)));
+            allowed_volumes.insert(self.holder_name(task.service));
+            let spec = self.task_spec(task);
+            allowed_objects.extend(spec.into_iter().flat_map(|spec| openable(spec)));
             // A volume's certificates are reported under its own ID.
-            objects.insert(task.service.object());
+            allowed_objects.insert(task.service.object());
         }
+
         let mut report = report.bounded();
 
-        // Only a restore loses files. The cluster cannot check a volume whose placement it has
-        // lost, so it takes the node's word for that until an admin accepts the backup.
+        // A node can have newer files than the cluster only after a restore (`epoch > 0`). The
+        // backup may not place their volume on the node, so take the node's word for a whole volume
+        // until an admin accepts the backup. After that, such an entry must be stored already.
         report.newer_files.retain(|entry| {
             // An entry is `VOLUME/PATH`, or `VOLUME/*` for a whole volume.
             let (volume, path) = entry.split_once('/').unwrap_or_default();
-            let may_be_lost = self.restore.keeps_newer() || before.newer_files.contains(entry);
+            let may_be_lost = self.restore.keeps_newer() || stored.newer_files.contains(entry);
             let is_lost_volume = path == "*" && may_be_lost;
-            self.restore.epoch > 0 && (volumes.contains(volume) || is_lost_volume)
+            self.restore.epoch > 0 && (allowed_volumes.contains(volume) || is_lost_volume)
         });
 
         // Removing each name as it is seen also drops duplicates.
-        report.volumes.retain(|usage| volumes.remove(&usage.volume));
+        report.volumes.retain(|usage| allowed_volumes.remove(&usage.volume));
         for usage in &mut report.volumes {
+            // The code that grants turns does a binary search of this list.
             usage.shown.sort_unstable();
         }
         for holder in report.volumes.iter_mut().flat_map(|usage| &mut usage.holders) {
-            holder.held = self.filter_held(&holder.held, &objects);
-            holder.opened = self.filter_held(&holder.opened, &objects);
+            holder.held = self.filter_held(&holder.held, &allowed_objects);
+            holder.opened = self.filter_held(&holder.opened, &allowed_objects);
             if let Some(failure) = &mut holder.failure {
-                failure.worked_with = self.filter_held(&failure.worked_with, &objects);
+                failure.worked_with = self.filter_held(&failure.worked_with, &allowed_objects);
             }
         }
 
         self.grant_turns(node, &mut report, now);
-        (report != *before).then_some(report)
+        (report != *stored).then_some(report)
     }
 
     pub(in crate::state) fn report_holders(

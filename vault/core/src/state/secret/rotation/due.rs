@@ -78,7 +78,8 @@ impl<'a> Round<'a> {
         self.state.trusted_time(self.now) >= self.rotation.next_at
     }
 
-    /// Returns the schedule's job, or the reason that the schedule cannot run.
+    /// Returns the schedule's job, or `None` if it names no job. Fails with the reason if the
+    /// schedule or its job cannot run.
     fn job(&self) -> Result<Option<&'a Service>, Failure> {
         if let Some(reason) = self.reason_to_stop() {
             // No service is to blame.

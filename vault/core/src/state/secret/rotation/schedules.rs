@@ -40,11 +40,12 @@ impl State {
                 "requested".to_owned()
             }
             (RotationChange::Force, Some(rotation)) => {
+                // The states from `Stale` on are those of a holder that may use an older version.
                 let holders = self.holders(&secret).into_values().flat_map(|group| group.holders);
-                let count = holders.filter(|holder| holder.state >= HolderState::Stale).count();
+                let at_risk = holders.filter(|holder| holder.state >= HolderState::Stale).count();
                 let rotation = Rotation { is_forced: true, ..start_round(rotation, stamp.at)? };
                 secret.set_rotation(Some(rotation));
-                format!("forced; holders that may break: {count}")
+                format!("forced; holders that may break: {at_risk}")
             }
             (RotationChange::Remove, Some(mut rotation)) => {
                 self.cancel_round(stamp, &mut secret, &mut rotation)?;
@@ -68,7 +69,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns a secret's rotation with a new schedule, whose author is the caller.
+    /// Returns a secret's rotation with a new schedule, whose author is the caller. An existing
+    /// rotation keeps its history, and resumes if it was paused.
     fn with_schedule(
         &self,
         stamp: &Stamp,
@@ -89,6 +91,7 @@ impl State {
                 set_by,
                 paused_index: None,
                 trusted_version: secret.current(),
+                // No round has replaced a version yet.
                 kept_version: 0,
                 first_version: secret.current(),
                 canceled_run: None,
@@ -113,6 +116,7 @@ impl State {
             rotation.first_version = secret.current();
         }
 
+        // Count the new interval from when the schedule became idle, and not from now.
         if rotation.step == RoundStep::Idle {
             rotation.next_at = rotation.step_at.plus_secs(rotation.schedule.every_secs);
         }
@@ -127,11 +131,12 @@ impl State {
         schedule: Schedule,
     ) -> Result<Schedule, String> {
         let schedule = schedule.checked().map_err(|error| error.to_string())?;
-        // The job may be created later, since it cannot be granted a secret that does not exist
-        // yet.
+
+        // A missing job is not an error. It needs a grant of the secret, so a new secret is
+        // scheduled before its job can be created.
         let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
         let problem = self.value_problem(secret, &schedule, stamp.at);
-        if let Some(reason) = problem.or_else(|| job_problem(job?, secret)) {
+        if let Some(reason) = problem.or_else(|| job.and_then(|job| job_problem(job, secret))) {
             return Err(reason);
         }
 
@@ -141,14 +146,19 @@ impl State {
             && authors.filter(|other| other.name == author.name).count() >= SCHEDULES_PER_AUTHOR_MAX
         {
             return Err(format!(
-                "{author} already has {SCHEDULES_PER_AUTHOR_MAX} schedules. Remove one with --rotate-off"
+                "{author} already has {SCHEDULES_PER_AUTHOR_MAX} schedules. \
+                 Remove one with --rotate-off"
             ));
         }
 
+        // If a service could act as this secret's job, the caller probably forgot to name it.
         let is_new_without_job = secret.rotation().is_none() && schedule.job.is_none();
         let mut granted = self.services_granted(secret.id);
-        if is_new_without_job && granted.any(|job| job_problem(job, secret).is_none()) {
-            return Err("a job is granted its standby version, and without that job the server would never learn a new password. Pass --rotate-job, and --rotate-users if it alternates users".to_owned());
+        if is_new_without_job && granted.any(|service| job_problem(service, secret).is_none()) {
+            let reason = "a job is granted its standby version, and without that job the server \
+                          would never learn a new password. Pass --rotate-job, and --rotate-users \
+                          if it alternates users";
+            return Err(reason.to_owned());
         }
         Ok(schedule)
     }
