@@ -208,7 +208,9 @@ pub fn render_text(
 impl TemplateData<'_> {
     /// Builds the value of `.`, with the same fields as in Swarm.
     fn value(&self) -> Value {
-        let Self { task, facts, node_id, hostname, os, architecture } = *self;
+        let Self { task: task_id, facts, node_id, hostname, os, architecture } = *self;
+
+        // A global service's tasks have no slot, so the node's ID takes its place.
         let is_global = facts.slot == 0;
         let slot = if is_global { node_id.to_owned() } else { facts.slot.to_string() };
 
@@ -228,8 +230,8 @@ impl TemplateData<'_> {
         ]);
 
         let task = Value::record([
-            ("ID", Value::text(task.as_str())),
-            ("Name", Value::text(format!("{}.{slot}.{task}", facts.service_name))),
+            ("ID", Value::text(task_id.as_str())),
+            ("Name", Value::text(format!("{}.{slot}.{task_id}", facts.service_name))),
             ("Slot", Value::text(slot)),
         ]);
 

@@ -104,7 +104,8 @@ pub fn format_duration(secs: u64) -> String {
 }
 
 /// Parses a duration such as `90m`, `1h30m`, `1.5h` or `0` into nanoseconds, rounding up. The
-/// syntax is Go's, without a sign, and with `d` for days.
+/// syntax is Go's, without a sign, and with `d` for days. Returns `None` if the text is invalid, or
+/// the result does not fit.
 pub fn parse_duration(text: &str) -> Option<u64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     // Only zero may lack a unit.
@@ -113,7 +114,7 @@ pub fn parse_duration(text: &str) -> Option<u64> {
 
     loop {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let (unit, next_parts) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
         let unit_ns: u128 = match unit {
             "ns" => 1,
             "us" | "\u{b5}s" => 1_000, // the micro sign
@@ -132,7 +133,7 @@ pub fn parse_duration(text: &str) -> Option<u64> {
         let part_ns = digits.checked_mul(unit_ns)?.div_ceil(scale);
         total_ns = total_ns.checked_add(part_ns.try_into().ok()?)?;
 
-        rest = tail;
+        rest = next_parts;
         if rest.is_empty() {
             return Some(total_ns);
         }

@@ -63,6 +63,8 @@ pub(crate) async fn serve(
     daemon: Arc<Daemon>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
+    // There are three gRPC servers: for the daemon's own user, for other authenticated callers, and
+    // for callers who have yet to log in.
     let (owner, owner_incoming) = listener::incoming();
     let (grpc, caller_incoming) = listener::incoming();
     let (logins, login_incoming) = listener::incoming();
@@ -89,6 +91,7 @@ pub(crate) async fn serve(
     let streams_max = listener::STREAMS_PER_CONNECTION_MAX;
     let owner_server = serve_grpc(gate.clone(), owner_incoming, streams_max, stop.clone().boxed());
     let caller_server = serve_grpc(gate.clone(), caller_incoming, streams_max, stop.boxed());
+    // The login server ignores `stop`, so unauthenticated callers cannot delay a shutdown.
     let login_server =
         serve_grpc(gate, login_incoming, UNAUTHENTICATED_STREAMS_MAX, pending().boxed());
 
@@ -137,13 +140,13 @@ fn docker_handler(
 
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
-        let Ok(other_end) = connection.prepare_http1() else { return };
+        let Ok(client) = connection.prepare_http1() else { return };
 
         let completions = daemon.completions.clone();
-        let node = Arc::clone(&daemon);
+        let state_source = Arc::clone(&daemon);
         let backend = Backend {
             calls: Calls::new(vault.gate.calls_as(peer.clone())),
-            node_state: Arc::new(move || node_state(&node)),
+            node_state: Arc::new(move || node_state(&state_source)),
             engine: if is_owner { engine.clone() } else { None },
             random: entropy::random,
             quota: vault.gate.quotas.for_payer(payer),
@@ -155,7 +158,7 @@ fn docker_handler(
         let serving = async move {
             tokio::select! {
                 () = coffer_compat_docker::serve(connection, backend) => {}
-                () = other_end.disconnected() => {}
+                () = client.disconnected() => {}
             }
         };
         daemon.spawn_for(payer, serving);

@@ -39,6 +39,7 @@ pub(super) enum Function {
 }
 
 impl Function {
+    /// Looks up a function by name. It does not know `json`, which only `--format` has.
     pub(super) fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "and" => Self::And,
@@ -97,9 +98,9 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::Eq => match values {
             [first, others @ ..] if !others.is_empty() => {
                 // Compare with all of them, so that a wrong type is an error even after a match.
-                let orders: Result<Vec<_>, _> =
+                let orderings: Result<Vec<_>, _> =
                     others.iter().map(|other| compare(first, other)).collect();
-                Ok(Value::Bool(orders?.contains(&Ordering::Equal)))
+                Ok(Value::Bool(orderings?.contains(&Ordering::Equal)))
             }
             _ => Err(Fault::Arguments),
         },
@@ -247,16 +248,17 @@ struct FormatSpec {
 /// The maximum field width. Anything wider is assumed to be a mistake.
 const WIDTH_MAX: usize = 1_000;
 
-/// Implements the part of Go's `printf` that [`Fault::Format`] lists.
+/// Implements the part of Go's `printf` that [`Fault::Format`] lists. Unlike in Go, a missing or
+/// unused argument is an error.
 fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     let mut out = Vec::new();
     let mut rest = format;
     let mut values = values.iter();
 
     while let Some(offset) = rest.iter().position(|byte| *byte == b'%') {
-        let (plain, after) = rest.split_at(offset);
+        let (plain, directive) = rest.split_at(offset);
         out.extend(plain);
-        rest = after.get(1..).unwrap_or_default();
+        rest = directive.strip_prefix(b"%").unwrap_or_default();
 
         let (spec, verb) = take_format_spec(&mut rest)?;
         if verb == b'%' {
@@ -265,9 +267,12 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
         }
 
         let value = values.next().ok_or(Fault::Format)?;
+        let text = format_value(value, verb, &spec)?;
+        // `%c` prints a number as a character, so a `-` in its output is not a sign.
         let is_number = matches!(value, Value::Number(_)) && verb != b'c';
-        pad(&mut out, &spec, format_value(value, verb, &spec)?, is_number);
-        // Padding can make the output far larger than the arguments that were paid for.
+        pad(&mut out, &spec, text, is_number);
+
+        // The work budget covers only the arguments, and padding can make the output far larger.
         if out.len() > TEMPLATE_WORK_MAX {
             return Err(Fault::Work);
         }

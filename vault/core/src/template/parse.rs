@@ -65,8 +65,9 @@ pub(super) enum Base {
 
 /// The terminator of a list of nodes.
 enum Terminator {
-    Text,
+    EndOfInput,
     End,
+    /// An `else`, with its line and the tokens that follow the keyword.
     Else(u32, Vec<Token>),
 }
 
@@ -81,7 +82,7 @@ pub(super) fn parse(pieces: Vec<Piece<'_>>) -> Result<(Vec<Node>, NamedTemplates
         line: 1,
     };
     match parser.parse_list()? {
-        (nodes, Terminator::Text) => Ok((nodes, parser.named)),
+        (nodes, Terminator::EndOfInput) => Ok((nodes, parser.named)),
         (_, Terminator::End | Terminator::Else(..)) => Err(parser.error(Fault::End)),
     }
 }
@@ -108,9 +109,9 @@ impl Parser<'_> {
         }
 
         let mut nodes = Vec::new();
-        let ending = loop {
+        let terminator = loop {
             match self.pieces.next() {
-                None => break Terminator::Text,
+                None => break Terminator::EndOfInput,
                 Some(Piece::Text(text)) => nodes.push(Node::Text(text.into())),
                 Some(Piece::Action { line, tokens }) => {
                     self.line = line;
@@ -124,7 +125,7 @@ impl Parser<'_> {
         };
 
         self.depth = self.depth.saturating_sub(1);
-        Ok((nodes, ending))
+        Ok((nodes, terminator))
     }
 
     /// Parses one action, including its body if it has one. A `define` yields no node.
@@ -138,11 +139,12 @@ impl Parser<'_> {
                 return Ok(None);
             }
             Some(("block", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
-                // A block defines a template and calls it. Parsing its body changes `self.line`.
+                // A block defines a template and calls it. Save the line of the call first, because
+                // parsing the body advances `self.line`.
                 let line = self.line;
-                let argument = Some(self.parse_pipeline(argument)?);
+                let with = Some(self.parse_pipeline(argument)?);
                 self.define(name)?;
-                Node::Call { name: name.clone(), with: argument, line }
+                Node::Call { name: name.clone(), with, line }
             }
             Some(("template", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
                 let with =
@@ -169,7 +171,7 @@ impl Parser<'_> {
     fn parse_until_end(&mut self) -> Result<Vec<Node>, TemplateError> {
         match self.parse_list()? {
             (nodes, Terminator::End) => Ok(nodes),
-            (_, Terminator::Text) => Err(self.error(Fault::NoEnd)),
+            (_, Terminator::EndOfInput) => Err(self.error(Fault::NoEnd)),
             (_, Terminator::Else(..)) => Err(self.error(Fault::End)),
         }
     }
@@ -178,11 +180,11 @@ impl Parser<'_> {
         let pipe = self.parse_pipeline(tokens)?;
         let loops = self.loops;
         self.loops = loops.saturating_add((kind == BlockKind::Range).into());
-        let (then, ending) = self.parse_list()?;
+        let (then, terminator) = self.parse_list()?;
         self.loops = loops;
-        let otherwise = match ending {
+        let otherwise = match terminator {
             Terminator::End => Vec::new(),
-            Terminator::Text => return Err(self.error(Fault::NoEnd)),
+            Terminator::EndOfInput => return Err(self.error(Fault::NoEnd)),
             Terminator::Else(line, tokens) => {
                 self.line = line;
                 self.parse_else(kind, &tokens)?
@@ -247,7 +249,7 @@ fn split_assignment(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
 }
 
 /// Parses commands up to the end or a closing parenthesis, and returns them with the remaining
-/// tokens.
+/// tokens, which include that parenthesis. `depth` is the number of enclosing parentheses.
 fn parse_commands(
     mut tokens: &[Token],
     depth: usize,
@@ -282,6 +284,7 @@ fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), 
     let mut fields = Vec::new();
     let base = match &first.kind {
         Kind::Dot => Base::Dot,
+        // `.Name` is short for a field access on `.`.
         Kind::Field(name) => {
             fields.push(name.clone());
             Base::Dot

@@ -19,7 +19,7 @@ const ESCAPE_COST: usize = 16;
 /// The control flow after evaluating a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flow {
-    On,
+    Normal,
     Break,
     Continue,
 }
@@ -87,7 +87,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
     /// declare go out of scope afterward.
     fn walk(&mut self, nodes: &'a [Node], dot: &Value) -> Result<Flow, TemplateError> {
         let scope_start = self.variables.len();
-        let mut flow = Flow::On;
+        let mut flow = Flow::Normal;
         for node in nodes {
             match node {
                 Node::Text(text) => {
@@ -106,7 +106,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                 Node::Break => flow = Flow::Break,
                 Node::Continue => flow = Flow::Continue,
             }
-            if flow != Flow::On {
+            if flow != Flow::Normal {
                 break;
             }
         }
@@ -188,11 +188,12 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         dot: &Value,
     ) -> Result<Flow, TemplateError> {
         let ControlBlock { pipe, then, otherwise, .. } = block;
-        // The elements are produced lazily, because a number can be far beyond the work budget.
+        // The elements are produced lazily, because `range N` can ask for far more of them than
+        // the work budget allows.
         let items: Box<dyn Iterator<Item = (Value, Value)>> = match collection {
             Value::Nil => Box::new(std::iter::empty()),
             Value::Number(limit) => {
-                Box::new((0..*limit).map(|count| (Value::Number(count), Value::Number(count))))
+                Box::new((0..*limit).map(|index| (Value::Number(index), Value::Number(index))))
             }
             Value::Map(map) => {
                 Box::new(map.iter().map(|(key, value)| (Value::text(key), value.clone())))
@@ -215,7 +216,8 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             }
         }
 
-        if is_empty { self.walk_nested(otherwise, dot, pipe.line) } else { Ok(Flow::On) }
+        // The `else` branch is outside this loop, so a `break` in it applies to an enclosing one.
+        if is_empty { self.walk_nested(otherwise, dot, pipe.line) } else { Ok(Flow::Normal) }
     }
 
     /// Sets the variables of `range $value := ...` or `range $key, $value := ...`.

@@ -58,6 +58,7 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
     while let Some(length) = find(scanner.rest, b"{{") {
         let mut plain = scanner.take(length);
         scanner.take(b"{{".len());
+        // Without the space, the `-` could be the sign of a number, as in `{{-3}}`.
         if matches!(scanner.rest, [b'-', next, ..] if is_space(*next)) {
             scanner.take(b"- ".len());
             plain = trim_end(plain);
@@ -71,8 +72,8 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
         }
 
         // The action itself counts as one, so that the number of comments is limited too.
-        let tokens = action.tokens.as_ref().map_or(0, Vec::len);
-        token_count = token_count.saturating_add(tokens).saturating_add(1);
+        let action_len = action.tokens.as_ref().map_or(0, Vec::len);
+        token_count = token_count.saturating_add(action_len).saturating_add(1);
         if token_count > TOKENS_MAX {
             return Err(TemplateError { line, fault: Fault::Tokens });
         }
@@ -188,6 +189,7 @@ impl<'a> Scanner<'a> {
                 Kind::Number(u32::from(c).into())
             }
             b'`' => {
+                // A raw string has no escapes. It must be followed by its closing backquote.
                 let raw = self.take_while(|byte| byte != b'`').to_vec();
                 self.next().ok_or(Fault::Unterminated)?;
                 Kind::Text(raw)
@@ -240,13 +242,15 @@ impl<'a> Scanner<'a> {
             b't' => b'\t',
             b'v' => 0x0b, // vertical tab
             b'\\' | b'"' | b'\'' => code,
+            // `\xNN` is one byte in hexadecimal, which need not be valid UTF-8.
             b'x' => u8::try_from(self.scan_digits(2, 16)?).map_err(|_| Fault::Character)?,
             b'0'..=b'3' => {
-                // This is the first of three octal digits.
-                let high = u32::from(code.saturating_sub(b'0')) << 6;
-                u8::try_from(high | self.scan_digits(2, 8)?).map_err(|_| Fault::Character)?
+                // This is the first of three octal digits, which holds the byte's top two bits.
+                let high_bits = u32::from(code.saturating_sub(b'0')) << 6;
+                u8::try_from(high_bits | self.scan_digits(2, 8)?).map_err(|_| Fault::Character)?
             }
             b'u' | b'U' => {
+                // `\uNNNN` and `\UNNNNNNNN` are code points, which can take several bytes.
                 let length = if code == b'u' { 4 } else { 8 };
                 let c = char::from_u32(self.scan_digits(length, 16)?).ok_or(Fault::Character)?;
                 text.extend(c.encode_utf8(&mut [0; 4]).bytes());
@@ -258,6 +262,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
+    /// Scans a number of exactly `length` digits in base `radix`.
     fn scan_digits(&mut self, length: usize, radix: u32) -> Result<u32, Fault> {
         let digits = self.take(length);
         let are_digits = digits.iter().all(u8::is_ascii_alphanumeric) && digits.len() == length;

@@ -60,7 +60,8 @@ impl Outbox {
         secs >= self.check_secs && (!is_following || self.local.has_open_warnings())
     }
 
-    /// Prepares messages about the cluster's health. `webhook` must be as recent as `facts`.
+    /// Prepares messages about the cluster's health. `webhook` must be as recent as `facts`. `term`
+    /// is set only on the leader, and `secs` is the time on a monotonic clock.
     pub fn observe(
         &mut self,
         cluster: ClusterId,
@@ -89,11 +90,12 @@ impl Outbox {
             turns: FairQueue::default(),
         });
 
-        let mut warnings = warnings(facts);
-        // That list merges identical warnings of several managers, but each ends on its own.
-        warnings.extend(local_warnings(facts));
-        warnings.extend_from_slice(&facts.peer_warnings);
-        leadership.warnings.observe(warnings, &observation);
+        // `warnings` merges identical warnings from several managers. Add each manager's own as
+        // well, because they can end at different times.
+        let mut active = warnings(facts);
+        active.extend(local_warnings(facts));
+        active.extend_from_slice(&facts.peer_warnings);
+        leadership.warnings.observe(active, &observation);
     }
 
     /// Returns the message to send now, if there is one.
@@ -140,6 +142,8 @@ impl Outbox {
         let Some(leadership) = &mut self.leadership else { return };
         let progress = &mut leadership.progress;
         let is_warning = is_local || leadership.warnings.finish(message);
+        // Events stay in the replicated queue until this progress is applied, so mark this one to
+        // avoid sending it again.
         if !is_warning {
             leadership.turns.finish(secs);
             progress.finished.insert(message.id().to_owned());

@@ -211,7 +211,8 @@ impl TrackedWarning {
         let digest = digest(names.keys().map(String::as_str).chain([level]));
 
         if self.reported.as_ref().is_some_and(|reported| reported.digest == digest) {
-            // If another leader sent the last message, this shows which names it had.
+            // Nothing has changed. A new leader inherits only the digest of the reported names, so
+            // take the names themselves from the matching warning.
             self.reported_names.get_or_insert_with(|| names.keys().cloned().collect());
             return None;
         }
@@ -220,18 +221,19 @@ impl TrackedWarning {
             return None;
         }
 
-        let has_baseline = self.reported_names.is_some();
-        let before = self.reported_names.take().unwrap_or_default();
-        let after = self.reported_names.insert(names.keys().cloned().collect());
-        let added = sample(after.difference(&before));
-        let removed = sample(before.difference(after));
+        let has_previous_names = self.reported_names.is_some();
+        let previous_names = self.reported_names.take().unwrap_or_default();
+        let current_names = self.reported_names.insert(names.keys().cloned().collect());
+        let added = sample(current_names.difference(&previous_names));
+        let removed = sample(previous_names.difference(current_names));
 
-        // Without a baseline every name counts as added, which would only repeat the text.
+        // If the previous names are unknown, all count as added, and listing them would only repeat
+        // the text.
         let mut lines = vec![format!("{level}: {text}")];
-        if has_baseline && !added.is_empty() {
+        if has_previous_names && !added.is_empty() {
             lines.push(one_line(&format!("Now includes: {}", added.join(", "))));
         }
-        if has_baseline && !removed.is_empty() {
+        if has_previous_names && !removed.is_empty() {
             lines.push(one_line(&format!("No longer includes: {}", removed.join(", "))));
         }
         let manager = &now.facts.hostname;

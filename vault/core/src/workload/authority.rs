@@ -135,28 +135,28 @@ impl Authority {
         let signer = new.signer.id;
 
         // An immediate replacement drops all other CAs, as if there had never been any.
-        let kept = if new.is_immediate { None } else { current };
-        let Some(current) = kept else {
+        let Some(current) = current.filter(|_| !new.is_immediate) else {
             return Ok(Self { cas, active: signer, phase: Phase::Stable, version, changed_secs });
         };
 
         if current.cas.len() >= CAS_MAX {
             return Err(RefusalKind::Full.with_message(format!(
-                "there are already {CAS_MAX} CAs: wait until the certificates of the retired ones have expired"
+                "there are already {CAS_MAX} CAs: wait until the certificates of the retired ones \
+                 have expired"
             )));
         }
 
-        let mut next = Self { version, changed_secs, ..current.clone() };
-        next.cas.extend(cas);
+        let mut updated = Self { version, changed_secs, ..current.clone() };
+        updated.cas.extend(cas);
         if new.root.is_none() {
-            next.active = signer;
+            updated.active = signer;
         } else if current.phase == Phase::Stable {
             // Clients must trust the new root before its CA signs anything.
-            next.phase = Phase::Distributing { next: signer, since_index: version };
+            updated.phase = Phase::Distributing { next: signer, since_index: version };
         } else {
             return Err(invalid("a root rotation is already in progress; see: coffer cert ca"));
         }
-        Ok(next)
+        Ok(updated)
     }
 
     /// Returns the authority in the next phase.

@@ -51,35 +51,41 @@ pub struct Terms {
 }
 
 impl ProfileSpec {
-    /// Checks the DNS patterns, and the total size of the patterns and networks.
+    /// Checks the DNS patterns, the total size of the patterns and networks, and that the default
+    /// profile allows a service only names that contain its own.
     fn validate_names(&self) -> Result<(), AccessRefusal> {
         let bytes: usize = self.dns.iter().chain(&self.ip).map(String::len).sum();
         if self.dns.len().max(self.ip.len()) > PATTERNS_MAX || bytes > PROFILE_BYTES_MAX {
             return Err(invalid(format!(
-                "a profile may have {PATTERNS_MAX} DNS patterns and {PATTERNS_MAX} networks, of {PROFILE_BYTES_MAX} bytes in total"
+                "a profile may have {PATTERNS_MAX} DNS patterns and {PATTERNS_MAX} networks, of \
+                 {PROFILE_BYTES_MAX} bytes in total"
             )));
         }
         if bytes == 0 {
             return Err(invalid("a profile must allow some names: pass --dns or --ip"));
         }
 
-        // The added dots ensure that the placeholder matches only as a whole label.
+        // A profile keeps services apart if it allows no addresses, has the service as a whole
+        // label of each pattern (hence the added dots), and has no fixed common name.
         let label = format!(".{SERVICE}.");
         let is_per_service = self.ip.is_empty()
             && self.dns.iter().all(|pattern| format!(".{pattern}.").contains(&label))
             && ["", "service", "first-dns"].contains(&self.common_name.as_str());
         if self.name == DEFAULT_PROFILE && !is_per_service {
             return Err(invalid(format!(
-                "every team may use the default profile, so each of its names must have {SERVICE} as a label. For other names or addresses, create another profile"
+                "every team may use the default profile, so each of its names must have {SERVICE} \
+                 as a label. For other names or addresses, create another profile"
             )));
         }
 
         // A pattern can be parsed only once its placeholders are filled in.
         let example = Variables::example("service");
         for pattern in &self.dns {
-            if let Err(error) = DnsPattern::parse(&example.render(pattern).unwrap_or_default()) {
+            let rendered = example.render(pattern).unwrap_or_default();
+            if let Err(error) = DnsPattern::parse(&rendered) {
                 return Err(invalid(format!(
-                    "invalid DNS pattern {pattern:?}: {error}. Use NAME, .NAME or *.NAME, which may contain {SERVICE}, {{{{.Task.Slot}}}} and {{{{.Node.Hostname}}}}"
+                    "invalid DNS pattern {pattern:?}: {error}. Use NAME, .NAME or *.NAME, which \
+                     may contain {SERVICE}, {{{{.Task.Slot}}}} and {{{{.Node.Hostname}}}}"
                 )));
             }
         }
@@ -142,9 +148,12 @@ impl Profile {
 
         let is_printable = common_name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if common_name.len() > COMMON_NAME_BYTES_MAX || !is_printable {
-            return Err(invalid("a common name may have at most 64 printable ASCII characters"));
+            return Err(invalid(format!(
+                "a common name may have at most {COMMON_NAME_BYTES_MAX} printable ASCII characters"
+            )));
         }
 
+        // The remaining checks apply only to profiles that issue SPIFFE IDs.
         if trust_domain.is_empty() {
             return Ok(self);
         }
@@ -226,7 +235,8 @@ impl Profile {
             let count = names.len();
             let allowed = self.describe_allowed_names(variables);
             return Err(invalid(format!(
-                "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}: list its names, or pass --service. Profile {} allows {allowed}",
+                "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}: list its \
+                 names, or pass --service. Profile {} allows {allowed}",
                 self.name()
             )));
         }

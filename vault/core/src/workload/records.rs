@@ -62,6 +62,7 @@ pub enum Charge {
 impl Record {
     /// Returns a placeholder for a certificate whose record was evicted, or lost in a restore, so
     /// that it can be revoked. It applies to every CA, for the longest possible lifetime.
+    /// Only the serial number is known, so the key and request are blank, and no quota is charged.
     pub(crate) fn unlisted(serial: Serial, now_secs: u64) -> Self {
         Self {
             serial,
@@ -162,7 +163,8 @@ impl Record {
         (!self.is_replaced).then_some((task, grant))
     }
 
-    /// Returns the totals that the record counts toward, with their limits.
+    /// Returns the totals that the record counts toward, each with its limit in bytes. Archived and
+    /// released records are tracked, but count against no quota.
     fn totals(&self) -> Vec<(Total, usize)> {
         if self.is_archived {
             return vec![(Total::Archived, UNLIMITED)];
@@ -186,9 +188,10 @@ impl Record {
             totals.push((Total::Of(member), REQUESTER_RECORD_BYTES_MAX));
         }
 
-        let is_root = self.request.owner.is_empty();
-        let max = if is_root { RECORD_BYTES_MAX } else { OWNER_RECORD_BYTES_MAX };
-        totals.push((Total::Payer(self.payer()), max));
+        // The root user, and its services outside any team, get the limit of the whole cluster.
+        let is_root_user = self.request.owner.is_empty();
+        let max_bytes = if is_root_user { RECORD_BYTES_MAX } else { OWNER_RECORD_BYTES_MAX };
+        totals.push((Total::Payer(self.payer()), max_bytes));
 
         totals.extend(self.evictable_for().map(|name| (Total::Evictable(name), UNLIMITED)));
         totals.push((Total::Unexpired, UNLIMITED));

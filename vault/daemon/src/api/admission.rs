@@ -62,6 +62,9 @@ pub(super) fn permissions_of_key(manager: &Manager, key: &KeyDigest) -> Permissi
 
 /// Checks that a caller other than the daemon's own user has the minimum permission for a call. It
 /// uses the latest state, so a revocation applies to the next call on every manager.
+///
+/// A missing permission is reported in [`Admission::refused`], so that the caller can still be
+/// audited. An error means that the permissions could not be read.
 pub(super) async fn admit(
     daemon: &Daemon,
     read_groups: &ReadGroups,
@@ -72,6 +75,7 @@ pub(super) async fn admit(
     let rule = call.rule();
     let is_remote = actor.caller == Some(Caller::Remote);
     let manager = match (daemon.manager(), rule) {
+        // These calls need no permission.
         (_, CallRule::Socket | CallRule::Login) => return Ok(Admission::default()),
         (Ok(manager), _) => manager,
         // This node cannot read role bindings. These calls only report on the local machine, and
@@ -150,12 +154,13 @@ fn require(permissions: &Permissions, rule: CallRule) -> Result<(), AccessRefusa
                 return Ok(());
             }
 
-            let allowed =
+            let who =
                 if permissions.identity().is_some() { "root and admins over '*'" } else { "root" };
-            let text = format!("only {allowed} may do this: {reason}. Retry as root");
+            let text = format!("only {who} may do this: {reason}. Retry as root");
             Err(RefusalKind::Denied.with_message(text))
         }
         CallRule::Authenticated => permissions.require_login(),
+        // These rules depend on the kind of caller, so no permission satisfies them.
         CallRule::Root(_)
         | CallRule::Socket
         | CallRule::Login

@@ -41,17 +41,18 @@ pub(super) async fn serve_client(
 
     let task = find_waiting_task(&view.state, task_id, &key)?;
     let service = permissions.find_service(&view.state, task.service.as_str()).or_status()?;
-    let id = service.id.object();
-    let name = service.spec.name.to_string();
+    let service_id = service.id.object();
+    let service_name = service.spec.name.to_string();
     let required = permission_to_read(service);
     permissions.require(&required).or_status()?;
 
-    let holder = manager_with_offer(&manager, &view.state, task)?;
+    let offer_holder = manager_with_offer(&manager, &view.state, task)?;
+    // A view would keep old state in memory while this waits for the connection.
     drop(view);
-    let streams = connect(daemon, &manager, holder, task_id).await?;
+    let streams = connect(daemon, &manager, offer_holder, task_id).await?;
 
     // Acknowledge a chunk only when it leaves for the client, so that the queue has room for the
-    // whole window.
+    // whole window. The sender is weak, so that it does not keep the task's input open.
     let acknowledgments = streams.input.downgrade();
     let (queue, queued) = mpsc::channel(ATTACH_QUEUE_MAX);
     let output = ReceiverStream::new(queued).map(move |message: AttachOutput| {
@@ -67,7 +68,7 @@ pub(super) async fn serve_client(
     daemon.spawn_for(payer, exchange(request.into_inner(), streams, queue));
     let output = reader
         .while_allowed(output, move |permissions: &Permissions| permissions.require(&required));
-    Ok(convert::response_for_named_object(output, id, &name))
+    Ok(convert::response_for_named_object(output, service_id, &service_name))
 }
 
 /// Returns the task that was created for the client with this key. The permission to read its

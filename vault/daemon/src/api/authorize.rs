@@ -76,6 +76,8 @@ fn limits_for(call: Call) -> CallLimits {
         _ if call.rule() == CallRule::Login => LOGIN_BYTES_MAX,
         _ => REQUEST_BYTES_MAX,
     };
+
+    // The first message must arrive promptly: its timeout starts with the call.
     CallLimits { max_bytes, min_kib, is_prompt: true }
 }
 
@@ -181,6 +183,7 @@ where
             });
         }
 
+        // A response may be a stream, whose work continues after the call has returned.
         let body_share = cpu_shares.for_caller(payer);
         Box::pin(async move {
             let response = call_share.run(future).await?;
@@ -201,7 +204,7 @@ impl GateLayer {
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
         S::Future: Send,
     {
-        let is_one_change = is_one_change(request.uri().path());
+        let has_deadline = is_one_change(request.uri().path());
         let (request, reservation) = match self.authorize(&mut audit, request).await {
             Ok(admitted) => admitted,
             Err(status) => {
@@ -213,9 +216,10 @@ impl GateLayer {
 
         let must_complete = audit.call.is_some_and(|call| !is_cancellable(call));
         let daemon = Arc::clone(&self.daemon);
-        // The deadline, audit record and quota still apply if the client disconnects.
+        // The deadline, audit and quota are part of this future, so that they still apply when it
+        // runs to completion after the client has disconnected.
         let handling = async move {
-            let response = with_deadline(inner.call(request), is_one_change).await?;
+            let response = with_deadline(inner.call(request), has_deadline).await?;
             audit.record(&daemon, &response);
             Ok(match reservation {
                 Some(reservation) => quota::meter_response(response, reservation).await,
@@ -248,6 +252,7 @@ impl GateLayer {
                 admit(&self.daemon, &self.read_groups, actor, call, freshness).await?;
             audit.permissions = permissions;
             if let Some(status) = refused {
+                // This rare path is boxed, so that it does not enlarge every call's future.
                 Box::pin(audit.record_requested_secrets(&self.daemon, &status, body)).await;
                 return Err(status);
             }
@@ -263,6 +268,7 @@ impl GateLayer {
         if can_block(call) {
             head.extensions.insert(WaitContext {
                 waiters: Arc::clone(&self.waiters),
+                // The daemon's own user has no quota, but its waiting queries are limited too.
                 payer: audit.key.unwrap_or(LimitKey::User(actor.uid)),
                 reserved: reservation.clone(),
                 allows_stale: freshness == Freshness::Own,
@@ -388,13 +394,14 @@ impl CallAudit {
         let code = code_of(response);
         daemon.metrics().calls.increment(code.into());
 
-        // These calls return public information, and clients poll them.
+        // These calls return public information, and clients poll them, so only denials are
+        // audited.
         let is_public = matches!(
             self.call,
             Some(Call::AcmeNonce | Call::AcmeRenewal | Call::PublicHealth | Call::PublicDownload)
         );
-        let is_logged = self.admitted.audited.is_logged.load(Ordering::Relaxed);
-        if is_logged || (is_public && code != Code::PermissionDenied) {
+        let is_in_raft_log = self.admitted.audited.is_logged.load(Ordering::Relaxed);
+        if is_in_raft_log || (is_public && code != Code::PermissionDenied) {
             return;
         }
 
@@ -407,8 +414,8 @@ impl CallAudit {
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
 
-        let record =
-            Record::new(daemon.wall_time(), Actor { note, ..self.admitted.actor }, attribution);
+        let actor = Actor { note, ..self.admitted.actor };
+        let record = Record::new(daemon.wall_time(), actor, attribution);
         daemon.record_call(RecordedCall { record: Record { touched, outcome, ..record }, key });
     }
 
@@ -426,9 +433,8 @@ impl CallAudit {
         }
 
         // Identify the caller even if the call was rejected before permissions were loaded.
-        let permissions = if self.permissions.names().next().is_none()
-            && let Ok(manager) = daemon.manager()
-        {
+        let is_unidentified = self.permissions.names().next().is_none();
+        let permissions = if is_unidentified && let Ok(manager) = daemon.manager() {
             &manager.permissions_now(Some(&self.admitted.actor))
         } else {
             &self.permissions

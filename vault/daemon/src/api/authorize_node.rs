@@ -59,12 +59,14 @@ impl NodeGateLayer {
         let identity =
             request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
 
-        // Only a manager can recognize nodes. Anywhere else, every caller is a stranger.
+        // Only a manager can recognize nodes. On any other node, and on the server for strangers,
+        // every caller counts as a stranger.
         let manager = match self.daemon.manager().ok() {
             Some(manager) if !self.is_for_strangers => manager,
             _ if may_call(Caller::Stranger, call) => return Ok((request, None)),
             manager => return Err(refusal(identity, manager.as_deref())),
         };
+
         let now_secs = manager.wall_time().secs();
         let (caller, _) = manager
             .consensus()

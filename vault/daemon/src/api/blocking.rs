@@ -76,6 +76,7 @@ impl Daemon {
     where
         F: Fn(&State, &Permissions) -> Result<u64, Status>,
     {
+        // Take what is needed from the request now, so that the future does not borrow it.
         let reader = Reader::from_request(self, request);
         let freshness = read_consistency::requested_freshness(request);
         let context = request.extensions().get::<WaitContext>().cloned();
@@ -107,6 +108,7 @@ impl Daemon {
 
                 // A view would keep old state in memory for as long as the query waits.
                 drop((view, permissions));
+                // A timeout is not an error: the next iteration returns the unchanged result.
                 timeout_at(deadline, wakeup).await.unwrap_or(Ok(()))?;
             }
         }

@@ -166,24 +166,27 @@ impl State {
             self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
         let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
 
-        // Find the certificates from the old root that clients still accept.
-        let mut old: Vec<_> = self.workload.records.after(None).map(Arc::as_ref).collect();
-        old.retain(|record| {
+        // Find the certificates from the old root that clients still accept. The new root becomes
+        // the active one only when reissuing starts.
+        let mut old_records: Vec<_> = self.workload.records.after(None).map(Arc::as_ref).collect();
+        old_records.retain(|record| {
             let is_reissued =
                 phase == Phase::Reissuing && self.workload.is_under_active_root(record);
             !is_reissued && self.certificate_status(record, now_secs).is_accepted()
         });
-        let mut blockers = external_blockers(&old);
+        let mut blockers = external_blockers(&old_records);
 
+        // Find the tasks and volume copies that lag behind. They normally catch up on their own,
+        // but need an operator once the phase has lasted too long.
         let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
         let certificates = self.services.iter().flat_map(|service| self.task_certificates(service));
-        let tasks =
+        let from_tasks =
             certificates.filter_map(|certificate| self.task_blocker(&certificate, phase, now_secs));
-        let copies = self.tasks.iter().filter_map(|task| self.root_file_blocker(task, phase));
-        for mut blocker in tasks.chain(copies) {
+        let from_copies = self.tasks.iter().filter_map(|task| self.root_file_blocker(task, phase));
+        for mut blocker in from_tasks.chain(from_copies) {
             blocker.needs_operator |= is_late;
             // Once the old root has no valid certificate left, an operator has nothing to protect.
-            if !old.is_empty() || !blocker.needs_operator {
+            if !old_records.is_empty() || !blocker.needs_operator {
                 blockers.insert(blocker);
             }
         }
@@ -227,9 +230,10 @@ impl State {
             Phase::Distributing { since_index, .. } => since_index,
             Phase::Reissuing | Phase::Stable => {
                 // No revision is enough until the task has a certificate from the new root.
-                let new =
-                    certificate.record.filter(|record| self.workload.is_under_active_root(record));
-                new.map_or(u64::MAX, |record| record.index)
+                match certificate.record {
+                    Some(record) if self.workload.is_under_active_root(record) => record.index,
+                    _ => u64::MAX,
+                }
             }
         };
 
@@ -237,31 +241,32 @@ impl State {
         let scope = spec.name.as_str();
         let node = certificate.task.node;
         let noun = if spec.is_volume() { "volume" } else { "task" };
-        let task = format!("{noun} {} on {}", certificate.task_name(), self.node_name(node));
+        let subject = format!("{noun} {} on {}", certificate.task_name(), self.node_name(node));
         let Some(holding) = certificate.holding else {
-            return Some(Blocker::temporary(scope, format!("{task} is starting")));
+            return Some(Blocker::temporary(scope, format!("{subject} is starting")));
         };
 
         // The task must first receive the new files, and then load them.
         let report = &holding.report;
         let is_loaded = report.loaded_revision >= required_revision;
         if !report.error.is_empty() {
-            Some(Blocker::for_operator(scope, format!("{task}: {}", report.error)))
+            Some(Blocker::for_operator(scope, format!("{subject}: {}", report.error)))
         } else if report.revision < required_revision {
-            let text = format!("{task} has not received the new files");
+            let text = format!("{subject} has not received the new files");
             Some(Blocker { needs_operator: !self.is_ready(node), scope: scope.to_owned(), text })
         } else if !is_loaded && spec.is_volume() {
             let text = format!("the users of volume {scope} may not have reloaded its files");
             Some(Blocker::for_operator(scope, text))
         } else if !is_loaded && !certificate.grant.notifies() {
-            let text = format!("{task} has no signal or command, and was not restarted");
+            let text = format!("{subject} has no signal or command, and was not restarted");
             Some(Blocker::for_operator(scope, text))
         } else if !is_loaded || now_secs.abs_diff(holding.at_secs) < RELOAD_SECS {
-            Some(Blocker::temporary(scope, format!("{task} is reloading")))
+            Some(Blocker::temporary(scope, format!("{subject} is reloading")))
         } else if phase == Phase::Reissuing {
+            // Even after a reload, an earlier version of the certificate may still be in use.
             let holders = self.certificate_holders(certificate, now_secs);
             let stale = holders.iter().find(|holder| holder.other_versions().next().is_some())?;
-            let text = format!("{task} still uses an old certificate: {}", stale.reason());
+            let text = format!("{subject} still uses an old certificate: {}", stale.reason());
             Some(Blocker::temporary(scope, text))
         } else {
             None
@@ -274,6 +279,8 @@ impl State {
             return CertificateProblems::default();
         };
 
+        // Find the services whose certificates fail to renew or install, and those that still use
+        // a certificate after it was replaced.
         let mut failing = Vec::new();
         let mut unloaded = Vec::new();
         for service in self.services.iter() {
@@ -292,7 +299,7 @@ impl State {
 
         let restored =
             self.acme.keys_after(None).filter(|key| key.block == Some(KeyBlock::Restored));
-        let left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
+        let ca_left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
         CertificateProblems {
             failing,
             unloaded,
@@ -300,7 +307,7 @@ impl State {
             overdue: self.overdue_external_certificates(now_secs),
             revoked_keys: self.revoked_keys_with_certificates(now_secs),
             restored_keys: restored.map(|key| (key.spec.scope().to_owned(), key.id)).collect(),
-            ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
+            ca_left_secs: (ca_left_secs < SIGNER_WARN_SECS).then_some(ca_left_secs),
             is_ca_exposed: self.is_exposed_to_former_manager(authority),
             is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
                 && now_secs.saturating_sub(authority.changed_secs) > DISTRIBUTION_WARN_SECS,

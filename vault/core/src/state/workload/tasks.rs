@@ -136,6 +136,7 @@ impl CertificateGrant {
             names.push(Name::Ip(address.to_canonical()));
         }
 
+        // Remove duplicates without sorting, since the first DNS name may become the common name.
         let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
         Ok(names)
@@ -169,7 +170,8 @@ impl State {
         Ok(())
     }
 
-    /// Decides how to respond to a node's certificate request.
+    /// Decides how to respond to a node's certificate request. A certificate that is still fresh is
+    /// reused. Otherwise, a task gets one for its own key, or its service gets a new shared key.
     pub fn plan_task_certificate(
         &self,
         node: NodeId,
@@ -185,17 +187,18 @@ impl State {
             RefusalKind::Denied.with_message("the service no longer has this certificate")
         })?;
 
-        // Find the latest certificate. The node chooses `held`, so check whose it is.
+        // Find the latest certificate. A node can claim to hold any serial number, so ignore a
+        // record that belongs to another requester.
         let requester = requester_of(task, grant);
         let shared = match grant.per {
             Per::Service => self.workload.shared.get(&(service.id, grant.digest())),
             Per::Task => None,
         };
-        let latest = match grant.per {
+        let latest_serial = match grant.per {
             Per::Service => shared.map(|shared| shared.serial),
             Per::Task => task_request.held,
         };
-        let record = latest
+        let record = latest_serial
             .and_then(|serial| self.workload.certificate(serial))
             .filter(|record| record.request.requester == requester);
 
@@ -210,7 +213,7 @@ impl State {
         let is_renewal = record.is_some() || shared.is_some();
         let request = CertificateRequest {
             owner: service.certificate_owner(),
-            replaces: if is_renewal { latest } else { None },
+            replaces: if is_renewal { latest_serial } else { None },
             ..grant.request(&profile, requester, variables)?
         };
 
@@ -220,7 +223,7 @@ impl State {
             && record.request.names == request.names
         {
             return Ok(match shared {
-                Some(shared) if task_request.held != latest => {
+                Some(shared) if task_request.held != latest_serial => {
                     TaskCertificatePlan::Share(record, Arc::clone(shared))
                 }
                 Some(_) | None => TaskCertificatePlan::Keep(record),

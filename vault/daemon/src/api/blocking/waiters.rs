@@ -96,7 +96,7 @@ impl Waiters {
     /// intervals. Runs until no query is left, or this node stops being a manager.
     async fn follow(self: Arc<Self>, manager: Arc<Manager>, mut cursor: EventCursor) {
         let mut applied = manager.consensus().events().applied();
-        let mut check_at = Instant::now();
+        let mut next_check_at = Instant::now();
         let mut had_leader_at = Instant::now();
         let mut seen_catalog_index = 0;
 
@@ -104,23 +104,24 @@ impl Waiters {
             let throttle = Throttle::begin();
             // Read the index before the events, so that the cursor never skips an entry.
             let applied_index = *applied.borrow_and_update();
-            let names = changed_configs(&manager, cursor);
+            let changed_names = changed_configs(&manager, cursor);
             let catalog_index = manager.consensus().with_state(State::catalog_index);
-            self.wake(names.as_ref(), catalog_index != seen_catalog_index);
+            self.wake(changed_names.as_ref(), catalog_index != seen_catalog_index);
             cursor = EventCursor::after(applied_index);
             seen_catalog_index = catalog_index;
 
             let now = Instant::now();
-            if check_at <= now {
+            if next_check_at <= now {
                 match self.check(&manager, &mut had_leader_at) {
-                    ControlFlow::Continue(()) => check_at = now + CHECK_INTERVAL,
+                    ControlFlow::Continue(()) => next_check_at = now + CHECK_INTERVAL,
                     ControlFlow::Break(()) => return,
                 }
             }
 
-            // Pause, and then wait for a new log entry or the next check.
+            // Pause, so that the entries of a busy cluster are handled in batches. Then wait for a
+            // new entry or the next check.
             tokio::join!(throttle.end().wait(), sleep(PAUSE_MIN));
-            timeout_at(check_at, applied.changed()).await.ok();
+            timeout_at(next_check_at, applied.changed()).await.ok();
         }
     }
 
@@ -168,7 +169,8 @@ impl Login {
 }
 
 impl Waiter {
-    /// Waits until the result or the caller's permissions may have changed.
+    /// Waits until the result or the caller's permissions may have changed. Fails if the query is
+    /// evicted, if this manager stops, or if it has no leader and stale results are not allowed.
     pub(super) async fn wait_for_change(&mut self) -> Result<(), Status> {
         let Self { context, slot, topic, bindings, is_leaderless } = self;
         // A waiting query holds a slot instead of memory.
@@ -177,8 +179,9 @@ impl Waiter {
         }
         let slot = slot.get_or_insert_with(|| context.waiters.slots.acquire(context.payer));
 
-        // The channels close when this node stops being a manager.
-        let is_serving = slot.run_while_held(async {
+        // Each branch yields whether this manager can still serve the query. The channels close
+        // when this node stops being a manager.
+        let wakeup = slot.run_while_held(async {
             tokio::select! {
                 changed = topic.changed() => changed.is_ok(),
                 changed = bindings.changed() => changed.is_ok(),
@@ -187,7 +190,7 @@ impl Waiter {
                 }
             }
         });
-        match is_serving.await {
+        match wakeup.await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Status::unavailable(
                 "this manager has stopped or cannot reach a majority: use another manager",

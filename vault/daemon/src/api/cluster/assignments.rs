@@ -137,39 +137,41 @@ impl AssignmentStream {
         starting.flat_map(Assignment::files).collect()
     }
 
-    /// Sends the differences between `before` and `current`.
+    /// Sends the differences between `previous` and `current`.
     async fn send_diff(
         &mut self,
         manager: &Arc<Manager>,
-        before: &Assignments,
+        previous: &Assignments,
         current: &Assignments,
     ) -> Result<(), Disconnected> {
-        let old_keys = self.values(before);
-        let new_keys = self.values(current);
+        let previous_keys = self.values(previous);
+        let current_keys = self.values(current);
         // Values go ahead of the tasks that use them, and are withdrawn after them.
-        self.add_values(manager, &new_keys - &old_keys).await?;
+        self.add_values(manager, &current_keys - &previous_keys).await?;
 
-        for (id, task) in current {
-            if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) {
+        for (id, assignment) in current {
+            if previous.get(id).is_some_and(|sent| assignment.is_unchanged_from(sent)) {
                 continue;
             }
             let task = match self.engine {
-                Some(node) => self.prepare_engine_task(manager, *id, node, task).await?,
-                None => Some(task_to(*id, task)),
+                Some(node) => self.prepare_engine_task(manager, *id, node, assignment).await?,
+                None => Some(task_to(*id, assignment)),
             };
+            // A task that was rejected because of its templates is not sent.
             let Some(task) = task else { continue };
             let bytes = task.encoded_len();
             self.add(AssignmentAction::Update, Item::Task(task), bytes).await?;
         }
 
-        for id in before.keys().filter(|id| !current.contains_key(id)) {
+        for id in previous.keys().filter(|id| !current.contains_key(id)) {
             let task = swarmkit::Task { id: id.to_string(), ..Default::default() };
             self.add(AssignmentAction::Remove, Item::Task(task), 0).await?;
         }
 
-        self.withdraw_values(&old_keys - &new_keys, current).await?;
+        self.withdraw_values(&previous_keys - &current_keys, current).await?;
 
-        // Even an empty message is needed to start the stream, or to end a series of parts.
+        // Even an empty message is needed to start the stream, or to end a series of parts. This is
+        // the last part of the diff, so it announces no more.
         if !self.part.is_empty() || self.has_more || !self.has_started {
             self.send(false).await?;
         }
@@ -220,7 +222,7 @@ impl AssignmentStream {
     }
 
     /// Sends a task's rendered templates to an engine, and returns the task's description. If
-    /// rendering fails for a new task, the task is rejected instead.
+    /// rendering fails for a new task, the task is rejected instead, and the result is `None`.
     async fn prepare_engine_task(
         &mut self,
         manager: &Arc<Manager>,
@@ -236,8 +238,8 @@ impl AssignmentStream {
 
         let rendered = match templates::render_templates(manager, id, node, task, container).await {
             Ok(rendered) => rendered,
-            // Ignore the error, because the engine has already created the container and only needs
-            // its desired state.
+            // Past `Assigned`, the engine has already created the container and only needs its
+            // desired state, so the error does not matter.
             Err(_) if task.reached > TaskState::Assigned => return Ok(Some(outgoing)),
             Err(error) => {
                 reject_task(manager, node, id, error).await?;
@@ -245,6 +247,7 @@ impl AssignmentStream {
             }
         };
 
+        // Remember the templates, to withdraw them once the task is no longer starting.
         self.rendered.insert(id, rendered.keys().cloned().collect());
         for ((class, value_id), value) in rendered {
             let assigned = assigned_value(value_id, &value, None);
@@ -430,9 +433,9 @@ fn parse_task_report(
         Arc::new(ContainerStatus { id: container.container_id, ports: ports.collect() })
     });
 
-    let (error, _) = status.err.split_at(status.err.floor_char_boundary(TASK_ERROR_BYTES_MAX));
-    // Replace control characters, because the error is printed to terminals.
-    let error = error.replace(char::is_control, " ");
+    // Limit the error's size, and replace control characters, because it is printed to terminals.
+    let (truncated, _) = status.err.split_at(status.err.floor_char_boundary(TASK_ERROR_BYTES_MAX));
+    let error = truncated.replace(char::is_control, " ");
 
     Ok(TaskReport {
         task,
