@@ -82,15 +82,18 @@ impl CompatServer {
         let source = peer.source.unwrap_or_else(|| IpAddr::V4(Ipv4Addr::LOCALHOST).into());
         let address = source.address;
 
+        // A public path is served anonymously, whatever credentials the request has.
         if (self.adapter.is_public)(head.uri.path()) {
             return Ok(Peer::remote(Proof::Anonymous, peer.counted_as, source));
         }
+        // Without a token, the credentials of the connection apply, if it has any.
         if token.is_none() && peer.proof != Some(Proof::Anonymous) {
             return Ok(peer.clone());
         }
 
         let manager = self.daemon.manager()?;
-        let Some((key, token)) = token.and_then(|token| Some((bearer_key(&token)?, token))) else {
+        let key = token.as_ref().and_then(|token| bearer_key(token));
+        let (Some(token), Some(key)) = (token, key) else {
             return Err(self.refuse(&Permissions::default(), source, "missing or malformed token"));
         };
 
@@ -188,7 +191,8 @@ impl CompatServer {
         self.meter(key, (self.adapter.respond)(channel, request).await).await
     }
 
-    /// Reads a body, once the sender's quota has room for it.
+    /// Reads a body, once the sender's quota has room for it. Also returns the permit for that part
+    /// of the quota, unless the request has no body.
     async fn receive(
         &self,
         sender: &Peer,

@@ -92,7 +92,8 @@ impl OpenConnections {
         CloseSignal::Awaited(close_rx)
     }
 
-    /// Closes revoked connections. Returns the nodes that have started using their newest key.
+    /// Closes the connections that were revoked at least `RESPONSE_GRACE` ago. Returns the nodes
+    /// that have started using their newest key, each with that key.
     fn close_revoked(&self, manager: &Manager, state: &State) -> BTreeSet<(NodeId, KeyPin)> {
         let now_secs = manager.wall_time().secs();
         let mut first_uses = BTreeSet::new();
@@ -138,7 +139,7 @@ impl OpenConnections {
         if has_revoked { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }
     }
 
-    /// Checks the connections whenever nodes change, until consensus stops.
+    /// Checks the connections periodically and whenever nodes change, until consensus stops.
     pub(super) async fn monitor(&self, manager: Arc<Manager>, slots: &NodePortSlots) {
         let mut views = manager.consensus().views();
         let mut new_keys = NewKeys::default();
@@ -163,9 +164,10 @@ impl OpenConnections {
             let seen_index = view.state.workload_index();
             drop(view);
             cooldown.wait().await;
+
             let changed = views.wait_for(|view| view.state.workload_index() != seen_index);
             tokio::select! {
-                changed = changed => if changed.is_err() { return },
+                result = changed => if result.is_err() { return },
                 () = sleep(self.check_interval()) => {}
             }
         }

@@ -364,6 +364,7 @@ pub(super) fn value_with_versions(
 
     v1::Secret {
         versions,
+        // Zero means that there is no version to roll back to.
         rollback_target: state.rollback_targets(object).first().copied().unwrap_or(0),
         ..value(state, permissions, class, object)
     }
@@ -397,6 +398,7 @@ pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1:
         task.desired == TaskState::Running && service.is_some_and(|service| service.spec.is_job());
     let desired = match task.desired {
         _ if should_complete => TaskState::Complete,
+        // Swarm has no state for a task that must be killed.
         TaskState::KILL => TaskState::Shutdown,
         desired => desired,
     };
@@ -408,6 +410,9 @@ pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1:
         container.ports.clear();
     }
 
+    // The error may quote the command or a health check's output.
+    let hides_error = !can_read && !task.status.error.is_empty();
+
     v1::Task {
         id: task.id.to_string(),
         service_id: task.service.to_string(),
@@ -417,19 +422,14 @@ pub(super) fn task(state: &State, permissions: &Permissions, task: &Task) -> v1:
         state: task.status.state.number(),
         desired_state: desired.number(),
         status_at: nanos(task.status.at),
-        // Hide the error from callers who may not read the service, because it may quote the
-        // command or a health check's output.
-        error: if can_read || task.status.error.is_empty() {
-            task.status.error.clone()
-        } else {
-            HIDDEN.to_owned()
-        },
+        error: if hides_error { HIDDEN.to_owned() } else { task.status.error.clone() },
         exit_code: task.status.exit_code,
         container,
         command: spec.map_or_default(|spec| truncated_command(spec, can_read)),
         is_outdated: service.is_none_or(|service| service.spec_index != task.spec_index),
         service_name,
         created_at: nanos(task.created_at),
+        // The caller adds these if the response has room for them.
         held: Vec::new(),
     }
 }
@@ -449,6 +449,8 @@ fn truncated_command(spec: &TaskSpec, can_read: bool) -> String {
 pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
     let member = node.raft_id.and_then(|raft_id| raft_status.member_by_raft_id(raft_id));
     let is_voter = member.is_some_and(|member| member.is_voter && !member.is_gaining_vote);
+
+    // A manager is shown as reachable only once it has become a voter.
     let (state, reachability) = match node.status {
         NodeStatus::Unknown => (v1::NodeState::Unknown, v1::Reachability::Unknown),
         NodeStatus::Down => (v1::NodeState::Down, v1::Reachability::Unreachable),
@@ -471,6 +473,7 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         availability: node.availability.to_wire(),
         state: state.into(),
         manager,
+        // Only `Inspect` fills this in.
         role_obstacle: String::new(),
         engine_version: node.engine_version.clone(),
         addr: node.addr.clone(),

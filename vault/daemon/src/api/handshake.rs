@@ -134,7 +134,7 @@ impl Handshaker {
         peer: IpAddr,
         permit: HandshakePermit,
     ) -> io::Result<Option<Connection>> {
-        let HandshakePermit { mut slot, stall, task } = permit;
+        let HandshakePermit { mut slot, stall, task: task_permit } = permit;
         let deadline = Instant::now() + TIMEOUT;
         wire.set_nodelay()?;
 
@@ -159,7 +159,7 @@ impl Handshaker {
 
         match slot.run_while_held(routing).await?? {
             Destination::Here(greeting) => {
-                // It may have been evicted while its greeting was still unread.
+                // The connection may have been evicted while its greeting was still unread.
                 slot.ensure_held()?;
 
                 let stream =
@@ -168,7 +168,7 @@ impl Handshaker {
             }
             Destination::Leader(proxied) => {
                 // The leader does the handshake, so make room for another one here.
-                drop((slot, task));
+                drop((slot, task_permit));
                 Box::pin(self.forward(proxied, origin.address)).await;
                 Ok(None)
             }
@@ -192,10 +192,11 @@ impl Handshaker {
     }
 
     /// Registers a connection and assigns it a slot, based on the peer's authenticated identity.
+    /// `is_direct` is false if another manager forwarded the connection from `origin`.
     fn admit(
         &self,
         stream: TlsStream<RecordingWire>,
-        from: IpAddr,
+        origin: IpAddr,
         is_direct: bool,
     ) -> io::Result<Connection> {
         let identity = peer_identity(&stream)?;
@@ -205,7 +206,7 @@ impl Handshaker {
 
         // A peer is a stranger unless this node is a manager and recognizes it.
         let mut rank = Rank::Stranger;
-        let mut limit_key = LimitKey::from(from);
+        let mut limit_key = LimitKey::from(origin);
         let mut close_signal = CloseSignal::Never;
         if is_authenticated && let Some(manager) = manager {
             let state = manager.consensus().view().state;
@@ -219,13 +220,13 @@ impl Handshaker {
 
             let (caller, node) =
                 classify_peer(&identity, &manager, &state, manager.wall_time().secs());
-            (rank, limit_key) = limit_class(caller, node, from);
+            (rank, limit_key) = limit_class(caller, node, origin);
             close_signal = self.open_connections.add(identity.clone(), caller, rank);
         }
 
-        let slot = self.slots.connection_slot(from, (rank, limit_key));
+        let slot = self.slots.connection_slot(origin, (rank, limit_key));
         // Only a direct connection proves its address.
-        let peer = NodePeer { proven: identity, address: is_direct.then_some(from), origin: from };
+        let peer = NodePeer { proven: identity, address: is_direct.then_some(origin), origin };
         Ok(Connection::new(stream, peer, rank, close_signal, slot))
     }
 

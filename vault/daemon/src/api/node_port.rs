@@ -50,6 +50,11 @@ const CERT_REQUEST_BYTES_MAX: usize = STRANGER_MESSAGE_BYTES_MAX;
 /// The maximum size of a page of secret access records from a worker. Each record is under 1,000
 /// bytes.
 const AUDIT_PAGE_BYTES_MAX: usize = 256 << 10;
+/// The HTTP/2 flow control windows for nodes.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// The interval between HTTP/2 pings, and how long a node has to respond to one.
+const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// Serves the node port until `stop` completes.
 pub fn serve_nodes(
@@ -88,12 +93,12 @@ async fn serve(
     let manager = daemon.manager().ok();
 
     // All servers stop together, including when this task is dropped.
-    let (stop_tx, stopped) = watch::channel(());
+    let (stop_tx, stop_rx) = watch::channel(());
     let strangers =
-        unauthenticated::serve(Arc::clone(&daemon), strangers_rx, closed(stopped.clone()));
+        unauthenticated::serve(Arc::clone(&daemon), strangers_rx, closed(stop_rx.clone()));
     let stranger_server = daemon.node_runtime.spawn(strangers);
     let overflow =
-        serve_members(Arc::clone(&daemon), rpc_handler.clone(), overflow_rx, closed(stopped));
+        serve_members(Arc::clone(&daemon), rpc_handler.clone(), overflow_rx, closed(stop_rx));
     let overflow_server = daemon.node_runtime.spawn(overflow);
     let main_server = serve_members(Arc::clone(&daemon), rpc_handler, main_rx, async move {
         stop.await;
@@ -102,9 +107,10 @@ async fn serve(
 
     let serving = async {
         let main_result = main_server.await;
-        // These tasks either stopped on request or were canceled with their runtime.
+        // These tasks may have been canceled with their runtime, which is not an error.
         let overflow_result = overflow_server.await.unwrap_or(Ok(()));
-        stranger_server.await.unwrap_or(Ok(())).and(overflow_result).and(main_result)
+        let stranger_result = stranger_server.await.unwrap_or(Ok(()));
+        stranger_result.and(overflow_result).and(main_result)
     };
 
     // Use a single task, so that dropping it frees the port immediately for a rejoin.
@@ -140,10 +146,10 @@ async fn serve_members(
         .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .initial_stream_window_size(1 << 20)
-        .initial_connection_window_size(8 << 20)
-        .http2_keepalive_interval(Some(Duration::from_secs(5)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(KEEPALIVE))
         .layer(NodeGateLayer::for_nodes(Arc::clone(&daemon)))
         .add_service(service!(RaftServer, Arc::new(rpc_handler), PEER_MESSAGE_BYTES_MAX))
         .add_service(service!(ManagersServer, Arc::clone(&daemon), PEER_MESSAGE_BYTES_MAX))
@@ -194,11 +200,12 @@ async fn monitor_connections(handshaker: &Handshaker, manager: Option<Arc<Manage
     std::future::pending::<()>().await;
 }
 
-/// Accepts connections forever. Accept errors are not fatal, and handshakes run concurrently.
+/// Accepts connections until the daemon is dropped. Accept errors are not fatal, and handshakes run
+/// concurrently.
 async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: ConnectionQueues) {
-    let tasks = Arc::new(Semaphore::new(HANDSHAKE_TASKS_MAX));
+    let task_permits = Arc::new(Semaphore::new(HANDSHAKE_TASKS_MAX));
     loop {
-        let Ok(task) = Arc::clone(&tasks).acquire_owned().await else { return };
+        let Ok(task_permit) = Arc::clone(&task_permits).acquire_owned().await else { return };
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -209,7 +216,7 @@ async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connec
 
         let Some(daemon) = handshaker.daemon.upgrade() else { return };
         let origin = handshaker.slots.origin(from.ip(), Route::Direct);
-        let Some(permit) = handshaker.permit(origin, task) else { continue };
+        let Some(permit) = handshaker.permit(origin, task_permit) else { continue };
 
         let is_busy = handshaker.slots.is_busy();
         let handshaker = Arc::clone(&handshaker);

@@ -72,6 +72,7 @@ impl NodeCa for Daemon {
         Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
             node_id: id.to_string(),
             node_membership: node_spec::Membership::Accepted.into(),
+            // Only a dry run reports the role.
             coffer_grants_manager: false,
         }))
     }

@@ -55,7 +55,8 @@ fn origin<T>(request: &Request<T>) -> Option<IpAddr> {
     request.extensions().get::<NodePeer>().map(|peer| peer.origin)
 }
 
-/// Parses a worker's description. A stock engine advertises no address, so `origin` is used.
+/// Parses a worker's description. If the worker advertises no usable address, `origin` is used
+/// instead. A stock engine never advertises one.
 fn parse_description(
     reported: Option<swarmkit::NodeDescription>,
     origin: Option<IpAddr>,
@@ -76,6 +77,7 @@ fn parse_description(
         architecture: platform.architecture,
         nano_cpus: u64::try_from(resources.nano_cpus).unwrap_or(0),
         memory_bytes: u64::try_from(resources.memory_bytes).unwrap_or(0),
+        // `with_labels` adds these below.
         labels: Labels::default(),
         runs_images: reported.coffer_runs_images,
         engine_silent_since: non_zero(reported.coffer_engine_silent_since)

@@ -35,17 +35,17 @@ impl Managers for Daemon {
         let node = manager_record(claim_of(&request).as_ref(), &view.state)?;
         let description = parse_description(request.get_ref())?;
         let raft_id = require_admissible(&manager, &view, node, &description).await?;
-        let key = parse_pin(&request.get_ref().peer_key)?;
+        let peer_key = parse_pin(&request.get_ref().peer_key)?;
 
         if !description.is_recorded_in(node) {
             manager.act(Action::Node(NodeAction::DescribeManager(node.id, description))).await?;
         }
-        let admit = RaftPeerChange::Admit { replaces: node.raft_peer.peer_key, key };
+        let admit = RaftPeerChange::Admit { replaces: node.raft_peer.peer_key, key: peer_key };
         manager.act(Action::Node(NodeAction::ChangeRaftPeer(node.id, raft_id, admit))).await?;
 
         // Read the keys before checking the state for a demotion, so that a demoted node cannot get
         // a key that was created after its demotion.
-        let keys = manager.keys().export();
+        let data_keys = manager.keys().export();
         let view = manager.read().await?;
         if view.state.has_removed(node.id, raft_id) {
             return Err(demotion_error());
@@ -59,7 +59,7 @@ impl Managers for Daemon {
             raft_id,
             recovery_epoch: manager.membership().recovery_epoch,
             membership: Some(encode_members(&view.members())),
-            keys: encode_data_keys(&keys),
+            keys: encode_data_keys(&data_keys),
             lock_version: lock.as_ref().map_or(0, |lock| lock.version),
             unlock_key: lock.map_or_default(|lock| lock.key.expose().to_vec()),
         }))
@@ -214,7 +214,8 @@ fn demotion_error() -> Status {
     Status::failed_precondition("this node is being demoted")
 }
 
-/// Returns the Raft ID of a node that may be admitted at this address.
+/// Checks that a node may become a manager with the address and feature level in `description`, and
+/// returns its Raft ID.
 async fn require_admissible(
     manager: &Manager,
     view: &View,
@@ -230,14 +231,16 @@ async fn require_admissible(
         // The node would rejoin with an empty log, under a Raft ID that has already acknowledged
         // entries.
         return Err(Status::failed_precondition(format!(
-            "node {0} is already a manager. If it lost its files, run on a manager: coffer node demote {0}",
+            "node {0} is already a manager. If it lost its files, run on a manager: \
+             coffer node demote {0}",
             node.id
         )));
     }
 
     if description.level < view.state.level() {
         return Err(Status::failed_precondition(format!(
-            "this cluster is at feature level {}, but cofferd {} only supports level {}: join with a newer cofferd",
+            "this cluster is at feature level {}, but cofferd {} only supports level {}: \
+             join with a newer cofferd",
             view.state.level(),
             description.engine_version,
             description.level

@@ -49,10 +49,12 @@ impl Peers for Daemon {
         // A probe precedes every election after an outage, so the new leader knows these clocks.
         if let Some((_, raft_id)) = member {
             let time = Timestamp::from_nanos(request.clock);
+            // Only the caller can measure the round trip, so assume half of the timeout.
             manager.consensus().stamps().record_peer(raft_id, time, PROBE_TIMEOUT / 2);
         }
 
         let is_key_old = caller.is_none() && has_old_key(&manager, &request, key);
+
         // A recognized caller may have moved to another address.
         if let Some(caller) = caller
             && let Ok(addr) = address::parse(&request.addr, 0)

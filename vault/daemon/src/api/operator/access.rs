@@ -110,13 +110,15 @@ impl Access for Daemon {
         let policy = view.state.policy();
         let now = manager.now();
         let caller_permissions = manager.permissions(&view.state, &context);
+
+        // Asking about another identity requires a permission of its own.
         let is_about_caller = identity.is_empty();
         let permissions = if is_about_caller {
             caller_permissions.clone()
         } else {
             caller_permissions.require(&permission_to_query(&required)).or_status()?;
-            let identity = name_from(&identity)?;
-            policy.permissions_of_name(policy.require_name(&identity).or_status()?, now)
+            let identity_name = name_from(&identity)?;
+            policy.permissions_of_name(policy.require_name(&identity_name).or_status()?, now)
         };
 
         let allowed = permissions.require(&required).is_ok();
@@ -201,7 +203,7 @@ impl Access for Daemon {
         // everything that it covers.
         let mut response = Response::new(v1::GrantResponse {
             index,
-            replaced_until: replaced.map(|binding| expiry_to_nanos(binding.until)),
+            replaced_until: replaced.map(|existing| expiry_to_nanos(existing.until)),
             identities: count(state.policy().members(&binding.identity)),
             secrets: count_covered(&binding, Kind::Secret, state.secrets()),
             configs: count_covered(&binding, Kind::Config, state.configs()),

@@ -36,7 +36,7 @@ impl Public for Daemon {
             v1::CaFile::CrlPem => {
                 let crls = manager.workload_crls().await?;
                 let mut lists: Vec<_> = crls.iter().collect();
-                // Put the active CA's list first.
+                // Put the active CA's list first: `false` sorts before `true`.
                 lists.sort_by_key(|(id, _)| *id != authority.active);
                 lists.iter().map(|(_, crl)| crl.pem.as_str()).collect::<String>().into_bytes()
             }

@@ -39,8 +39,8 @@ impl AuditService for Daemon {
         let payer = convert::payer(&request);
         let request = request.into_inner();
 
-        // Only a manager can check role bindings, and so has a `Reader`. Other nodes can still
-        // serve their own secret access log.
+        // A `Reader` checks role bindings, so it exists only on a manager. Without one, a node can
+        // still serve its own secret access log.
         let is_local_opens = request.logs == [OPENS] && request.node == nodes::SELF;
         let reader = if is_local_opens { reader.ok() } else { Some(reader?) };
         let audit = match &reader {

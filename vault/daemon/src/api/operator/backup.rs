@@ -73,6 +73,7 @@ impl Backup for Daemon {
         sender.try_send(Ok(first)).map_err(|_| internal("the response stream is closed"))?;
 
         spawn_blocking(move || {
+            // Hold the permit until the backup is written, which is after this call returns.
             let _permit = permit;
             let writer =
                 BufWriter::with_capacity(BACKUP_PIECE_BYTES, DownloadWriter(sender.clone()));
@@ -172,7 +173,8 @@ impl Backup for Daemon {
 
         if backups.is_some_and(|backups| backups.is_paused) && every_secs.is_none() {
             return Err(Status::failed_precondition(
-                "the schedule came from a backup, and is paused. To change and confirm it, add --backup-every",
+                "the schedule came from a backup, and is paused. \
+                 To change and confirm it, add --backup-every",
             ));
         }
 
@@ -215,10 +217,10 @@ async fn open_upload(
     });
 
     let uploaded = forward_chunks(&mut chunks, sender).await;
-    let contents = decryption.await.map_err(internal)?;
-    // A failed upload also makes the decryption fail, so report the cause.
+    let decrypted = decryption.await.map_err(internal)?;
+    // A failed upload also makes the decryption fail, so report the upload's error first.
     uploaded?;
-    Ok((contents?, RestoreOptions { advertise_addr, only, replaces, volumes }))
+    Ok((decrypted?, RestoreOptions { advertise_addr, only, replaces, volumes }))
 }
 
 fn parse_key(identity: Zeroizing<Vec<u8>>, passphrase: Zeroizing<Vec<u8>>) -> Result<Key, Status> {

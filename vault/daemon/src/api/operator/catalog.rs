@@ -52,8 +52,8 @@ impl v1::catalog_server::Catalog for Daemon {
         instances.retain(|instance| !query.only_passing || instance.health() == Health::Passing);
         listing::retain_tagged(&mut instances, &query.tags);
 
-        // To fit in a response, a single service drops instances, and a wider listing drops tags
-        // and metadata.
+        // Make the listing fit in a response: by dropping instances if it is for a single service,
+        // and by dropping tags and metadata otherwise.
         if matches!(query.scope, Some(Scope::Service(_))) {
             listing::truncate(&mut instances);
         } else {

@@ -134,7 +134,7 @@ fn status(state: &State, permissions: &Permissions, now: Timestamp) -> v1::CertA
         phase: phase.into(),
         waiting_for: visible.take(BLOCKERS_SHOWN).map(|blocker| blocker.text.clone()).collect(),
         waiting_count: saturate(blockers.len()),
-        // The blockers that resolve themselves sort first.
+        // The blockers that resolve themselves sort first, so this is set only if none is left.
         needs_operator: blockers.first().is_some_and(|blocker| blocker.needs_operator),
     }
 }

@@ -76,11 +76,12 @@ fn mount(mount: &service::Mount) -> Mount {
     let mut message =
         Mount { target: mount.target.clone(), readonly: mount.is_read_only, ..Mount::default() };
     match &mount.source {
+        // The message's type defaults to a bind mount.
         Source::Bind { path, propagation } => {
             let index = PROPAGATIONS.iter().position(|mode| mode == propagation);
-            let propagation = index.and_then(|index| i32::try_from(index).ok());
+            let wire_value = index.and_then(|index| i32::try_from(index).ok());
             message.source.clone_from(path);
-            message.bind_options = propagation.map(|propagation| BindOptions { propagation });
+            message.bind_options = wire_value.map(|propagation| BindOptions { propagation });
         }
         Source::Volume(volume) => {
             let name = volume.driver.clone();

@@ -90,7 +90,7 @@ impl Source {
 
     /// Fetches pages until a record is buffered or the log is exhausted. Returns any notices for
     /// the reader.
-    async fn fill(&mut self, nodes: &AuditFetcher, backwards: bool, limit: u32) -> Vec<Part> {
+    async fn fill(&mut self, fetcher: &AuditFetcher, backwards: bool, limit: u32) -> Vec<Part> {
         let mut notices = Vec::new();
         while self.buffer.is_empty() && !self.is_done {
             let request = v1::AuditPageRequest {
@@ -100,11 +100,12 @@ impl Source {
                 from: self.next.unwrap_or(if backwards { u64::MAX } else { 0 }),
                 backwards,
                 limit,
+                // Have the node flush its pending records before it serves the first page.
                 sync: !self.has_responded,
             };
 
             let start = Instant::now();
-            let page = match nodes.fetch_page(&self.node, request).await {
+            let page = match fetcher.fetch_page(&self.node, request).await {
                 Ok(page) => page,
                 Err(reason) => {
                     notices.extend(self.mark_unreachable(&reason, start.elapsed()));
@@ -134,27 +135,29 @@ impl Source {
 
     /// Returns a notice if the log no longer has the records that should come next.
     fn gap_notice(&self, page: &v1::AuditPage) -> Option<Part> {
-        let name = &self.node.hostname;
+        let hostname = &self.node.hostname;
         let log = self.log;
         let Some(next) = self.next else {
             // On the first page, dropped records matter only if the query reaches back to them.
+            // Records are numbered from 1, so a log that starts there has dropped none.
             if page.first <= 1 || page.first_at <= self.filter.since {
                 return None;
             }
             let since = Timestamp::from_nanos(page.first_at).to_second();
             return Some(Part::Notice(format!(
-                "'{log}' on {name} only goes back to {since}: older records were dropped"
+                "'{log}' on {hostname} only goes back to {since}: older records were dropped"
             )));
         };
 
         let text = if next < page.first {
             format!(
-                "records {next} to {} of '{log}' on {name} were dropped before they were read",
+                "records {next} to {} of '{log}' on {hostname} were dropped before they were read",
                 page.first - 1
             )
         } else if next > page.last.saturating_add(1) {
             format!(
-                "'{log}' on {name} had reached record {}, but now ends at {}: run coffer audit verify",
+                "'{log}' on {hostname} had reached record {}, but now ends at {}: \
+                 run coffer audit verify",
                 next - 1,
                 page.last
             )
@@ -209,8 +212,8 @@ impl Merge {
     }
 
     /// Returns the next record in this round.
-    pub(super) async fn next(&mut self, nodes: &AuditFetcher) -> Option<v1::AuditRecord> {
-        let index = self.peek(nodes).await?;
+    pub(super) async fn next(&mut self, fetcher: &AuditFetcher) -> Option<v1::AuditRecord> {
+        let index = self.peek(fetcher).await?;
         let source = self.sources.get_mut(index)?;
         let record = source.buffer.pop_front()?;
         let log = Log::parse_rescued(source.log).map_or(source.log, Log::name).to_owned();
@@ -225,9 +228,9 @@ impl Merge {
     }
 
     /// Moves back past the next record in order of time, and returns its time.
-    pub(super) async fn step_back(&mut self, nodes: &AuditFetcher) -> Option<i64> {
+    pub(super) async fn step_back(&mut self, fetcher: &AuditFetcher) -> Option<i64> {
         loop {
-            let index = self.peek(nodes).await;
+            let index = self.peek(fetcher).await;
             let count = self.sources.iter_mut().find_map(|source| {
                 source.buffer.pop_front_if(|record| is_repeat_count(source.log, record))
             });
@@ -239,14 +242,14 @@ impl Merge {
             if self.passed_counts.peek().copied() > next_at {
                 return self.passed_counts.pop();
             }
-            return Some(self.next(nodes).await?.at);
+            return Some(self.next(fetcher).await?.at);
         }
     }
 
     /// Skips duplicates, and returns the index of the source with the next record.
-    pub(super) async fn peek(&mut self, nodes: &AuditFetcher) -> Option<usize> {
+    pub(super) async fn peek(&mut self, fetcher: &AuditFetcher) -> Option<usize> {
         loop {
-            self.fill(nodes).await;
+            self.fill(fetcher).await;
             let heads = self.sources.iter().enumerate();
             let heads = heads.filter_map(|(index, source)| Some((index, source.buffer.front()?)));
             let sort_key = |(_, record): &(usize, &v1::AuditRecord)| (record.at, record.index);
@@ -284,7 +287,7 @@ impl Merge {
             && self.sources.iter().any(is_origin)
     }
 
-    async fn fill(&mut self, nodes: &AuditFetcher) {
+    async fn fill(&mut self, fetcher: &AuditFetcher) {
         let share = BUFFERED / saturate::<u32>(self.sources.len().max(1));
         let limit = share.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX);
         let backwards = self.is_backwards;
@@ -292,7 +295,7 @@ impl Merge {
         for source in
             self.sources.iter_mut().filter(|source| source.buffer.is_empty() && !source.is_done)
         {
-            fills.push(source.fill(nodes, backwards, limit));
+            fills.push(source.fill(fetcher, backwards, limit));
         }
         for notice in join_all(fills).await.into_iter().flatten() {
             // An unreachable node produces the same notice for each of its logs.

@@ -9,7 +9,7 @@ use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::name::Folded;
 use coffer_core::state::State;
-use coffer_proto::v1::{self, ObjectKind};
+use coffer_proto::v1::{self, AuditObject, ObjectKind};
 
 use super::merge::{Merge, Source};
 use super::nodes::{AuditFetcher, AuditNode};
@@ -23,16 +23,16 @@ const SAME_NAME_OBJECTS_MAX: usize = 1_000;
 #[derive(Default)]
 pub(super) struct NameResolver {
     /// Removed objects, keyed by ID. `None` means that the lookup found nothing.
-    removed: BTreeMap<String, Option<v1::AuditObject>>,
+    removed: BTreeMap<String, Option<AuditObject>>,
     /// Managers that did not respond. They are not retried just to resolve a name.
     silent: Vec<AuditNode>,
 }
 
-pub(super) fn permissions(nodes: &AuditFetcher, state: &State) -> Permissions {
-    nodes.reader.as_ref().map_or_default(|reader| reader.permissions_in(state))
+pub(super) fn permissions(fetcher: &AuditFetcher, state: &State) -> Permissions {
+    fetcher.reader.as_ref().map_or_default(|reader| reader.permissions_in(state))
 }
 
-fn may_see(permissions: &Permissions, object: &v1::AuditObject) -> bool {
+fn may_see(permissions: &Permissions, object: &AuditObject) -> bool {
     let kind = match object.kind() {
         ObjectKind::Secret => Kind::Secret,
         ObjectKind::Config => Kind::Config,
@@ -44,17 +44,17 @@ fn may_see(permissions: &Permissions, object: &v1::AuditObject) -> bool {
     permissions.may(Verb::See, kind, &object.name)
 }
 
-fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
+fn existing_object(state: &State, text: &str) -> Option<AuditObject> {
     let (kind, name) = state.describe_object(ObjectId::parse(text).ok()?)?;
-    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_wire(), name, version: 0 })
+    Some(AuditObject { id: text.to_owned(), kind: kind.to_wire(), name, version: 0 })
 }
 
 impl NameResolver {
     /// Returns all objects that have or had this name.
-    pub(super) async fn find(&mut self, nodes: &AuditFetcher, name: &str) -> Vec<v1::AuditObject> {
+    pub(super) async fn find(&mut self, fetcher: &AuditFetcher, name: &str) -> Vec<AuditObject> {
         let mut objects =
-            self.fetch_removed(nodes, Folded::of(name).as_str(), SAME_NAME_OBJECTS_MAX).await;
-        let state = nodes.state();
+            self.fetch_removed(fetcher, Folded::of(name).as_str(), SAME_NAME_OBJECTS_MAX).await;
+        let state = fetcher.state();
         let folded = Folded::of(name);
         let values = [state.secrets(), state.configs()]
             .into_iter()
@@ -64,26 +64,27 @@ impl NameResolver {
         let ids = values.chain(services).chain(hosts);
         objects.extend(ids.filter_map(|id| existing_object(&state, id.as_str())));
 
-        let permissions = permissions(nodes, &state);
+        let permissions = permissions(fetcher, &state);
         objects.retain(|object| may_see(&permissions, object));
         objects
     }
 
     /// Adds names to a record, and removes those that the reader may not see.
-    pub(super) async fn add_names(&mut self, nodes: &AuditFetcher, record: &mut v1::AuditRecord) {
-        let state = nodes.state();
-        let permissions = permissions(nodes, &state);
+    pub(super) async fn add_names(&mut self, fetcher: &AuditFetcher, record: &mut v1::AuditRecord) {
+        let state = fetcher.state();
+        let permissions = permissions(fetcher, &state);
 
-        // An open took place on the node whose log has it. Its hostname is resolved like any name.
-        let node = if record.open.is_some() { &record.source } else { &record.node };
-        let mut host = v1::AuditObject { id: node.clone(), ..v1::AuditObject::default() };
+        // A file was opened on the node whose log has the record. The node's hostname is resolved
+        // like the name of any other object.
+        let node_id = if record.open.is_some() { &record.source } else { &record.node };
+        let mut host = AuditObject { id: node_id.clone(), ..AuditObject::default() };
         let service = record.open.as_mut().and_then(|open| open.service.as_mut());
 
         for object in record.objects.iter_mut().chain(service).chain([&mut host]) {
             if object.name.is_empty() {
                 let resolved = match existing_object(&state, &object.id) {
                     Some(existing) => existing,
-                    None => self.find_removed(nodes, &object.id).await.unwrap_or_default(),
+                    None => self.find_removed(fetcher, &object.id).await.unwrap_or_default(),
                 };
                 object.kind = resolved.kind;
                 object.name = resolved.name;
@@ -97,7 +98,7 @@ impl NameResolver {
         record.hostname = host.name;
     }
 
-    async fn find_removed(&mut self, nodes: &AuditFetcher, id: &str) -> Option<v1::AuditObject> {
+    async fn find_removed(&mut self, fetcher: &AuditFetcher, id: &str) -> Option<AuditObject> {
         ObjectId::parse(id).ok()?;
         if let Some(cached) = self.removed.get(id) {
             return cached.clone();
@@ -105,26 +106,27 @@ impl NameResolver {
         if self.removed.len() >= CACHED_NAMES_MAX {
             self.removed.clear();
         }
-        let object = self.fetch_removed(nodes, id, 1).await.pop();
+        let object = self.fetch_removed(fetcher, id, 1).await.pop();
         self.removed.entry(id.to_owned()).or_insert(object).clone()
     }
 
-    /// Returns the most recently removed objects with this name or ID.
+    /// Searches the managers' logs, newest records first, for up to `max` removed objects with this
+    /// name or ID. Skips the managers that have already failed to respond.
     async fn fetch_removed(
         &mut self,
-        nodes: &AuditFetcher,
+        fetcher: &AuditFetcher,
         reference: &str,
         max: usize,
-    ) -> Vec<v1::AuditObject> {
+    ) -> Vec<AuditObject> {
         let mut objects = Vec::new();
-        for node in nodes.list_nodes().into_iter().filter(|node| node.is_manager) {
+        for node in fetcher.list_nodes().into_iter().filter(|node| node.is_manager) {
             if objects.len() >= max || self.silent.contains(&node) {
                 continue;
             }
 
             let mut merge = removals(&node, reference);
             while objects.len() < max
-                && let Some(record) = merge.next(nodes).await
+                && let Some(record) = merge.next(fetcher).await
             {
                 let mut removed = record.objects.into_iter();
                 let found =

@@ -37,7 +37,7 @@ const CURSOR_EVERY: usize = 1_000;
 type Sender = mpsc::Sender<Result<v1::AuditResponse, Status>>;
 
 pub(super) struct Query {
-    nodes: AuditFetcher,
+    fetcher: AuditFetcher,
     names: NameResolver,
     merge: Merge,
     /// The node to query, or `None` for all nodes.
@@ -55,13 +55,14 @@ impl Query {
     /// Validates a request, resolves the names in its filters, and finds the logs to read.
     pub(super) async fn parse(
         request: v1::AuditQuery,
-        nodes: AuditFetcher,
+        fetcher: AuditFetcher,
     ) -> Result<Self, Status> {
         for values in [&request.who, &request.objects, &request.calls, &request.logs] {
             let has_long_value = values.iter().any(|value| value.len() > VALUE_BYTES_MAX);
             if values.len() > VALUES_MAX || has_long_value {
                 return Err(Status::invalid_argument(format!(
-                    "a filter accepts at most {VALUES_MAX} values of up to {VALUE_BYTES_MAX} bytes each"
+                    "a filter accepts at most {VALUES_MAX} values of up to \
+                     {VALUE_BYTES_MAX} bytes each"
                 )));
             }
         }
@@ -74,14 +75,14 @@ impl Query {
             None => usize::MAX,
         };
 
-        let node = parse_node(&request.node, &nodes)?;
+        let node = parse_node(&request.node, &fetcher)?;
         let logs = parse_logs(&request.logs)?;
         let mut names = NameResolver::default();
-        let filter = parse_filter(&request, &nodes, &mut names).await?;
+        let filter = parse_filter(&request, &fetcher, &mut names).await?;
 
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query = Self {
-            nodes,
+            fetcher,
             names,
             merge,
             node,
@@ -103,8 +104,8 @@ impl Query {
     /// Returns a notice for each service that uses a requested object in a way that the secret
     /// access log cannot record, and one if a restore has lost its records.
     fn blind_spots(&self) -> BTreeSet<String> {
-        let state = self.nodes.state();
-        let permissions = permissions(&self.nodes, &state);
+        let state = self.fetcher.state();
+        let permissions = permissions(&self.fetcher, &state);
         let objects = if self.logs.contains(&OPENS) { self.filter.objects.as_slice() } else { &[] };
 
         let mut notices = BTreeSet::new();
@@ -134,7 +135,7 @@ impl Query {
             .drain(..)
             .map(|source| (Source::key(&source.node, source.log), source))
             .collect();
-        for node in self.node.clone().map_or_else(|| self.nodes.list_nodes(), |node| vec![node]) {
+        for node in self.node.clone().map_or_else(|| self.fetcher.list_nodes(), |node| vec![node]) {
             for log in self.logs.iter().filter(|log| node.is_manager || **log == OPENS) {
                 let key = Source::key(&node, log);
                 let filter = &self.filter;
@@ -163,7 +164,7 @@ impl Query {
     /// Streams the results until the reader disconnects. A slow reader does not delay the manager's
     /// shutdown.
     pub(super) async fn stream_results(mut self, reader: Sender) {
-        let stopped = self.nodes.wait_until_stopped();
+        let stopped = self.fetcher.wait_until_stopped();
         tokio::select! {
             _ = self.send_all(&reader) => return,
             () = reader.closed() => return,
@@ -199,7 +200,7 @@ impl Query {
         while self.sent < self.limit
             && let Some(mut record) = self.next_record(tail_at).await
         {
-            self.names.add_names(&self.nodes, &mut record).await;
+            self.names.add_names(&self.fetcher, &mut record).await;
             self.send(reader, Some(Part::Record(record))).await?;
             self.sent += 1;
             if self.sent.is_multiple_of(CURSOR_EVERY) {
@@ -212,7 +213,7 @@ impl Query {
     /// Returns the next record in this round, skipping repeat counts that are older than `tail_at`.
     async fn next_record(&mut self, tail_at: i64) -> Option<v1::AuditRecord> {
         loop {
-            let record = self.merge.next(&self.nodes).await?;
+            let record = self.merge.next(&self.fetcher).await?;
             if record.at >= tail_at || !is_repeat_count(&record.log, &record) {
                 return Some(record);
             }
@@ -225,17 +226,17 @@ impl Query {
         let mut oldest = i64::MAX;
         let mut since = clock::now().nanos();
         for _ in 0..std::mem::replace(&mut self.limit, usize::MAX) {
-            let Some(time) = self.merge.step_back(&self.nodes).await else { break };
+            let Some(time) = self.merge.step_back(&self.fetcher).await else { break };
             (since, oldest) = (time.try_into().unwrap_or(0), oldest.min(time));
         }
-        self.merge.peek(&self.nodes).await;
+        self.merge.peek(&self.fetcher).await;
         self.merge.switch_to_forward(since);
         oldest
     }
 
     async fn send_cursor(&mut self, reader: &Sender) -> Option<()> {
         // First skip other managers' copies of the last record.
-        self.merge.peek(&self.nodes).await;
+        self.merge.peek(&self.fetcher).await;
         let cursor = self.merge.cursor();
         let is_new = self.last_cursor.replace(cursor.clone()).as_ref() != Some(&cursor);
         self.send(reader, is_new.then_some(Part::Cursor(cursor))).await
@@ -264,8 +265,8 @@ fn visible_blind_spots(
     ["opens by a service that you may not see are not recorded".to_owned()].into()
 }
 
-fn parse_node(text: &str, nodes: &AuditFetcher) -> Result<Option<AuditNode>, Status> {
-    let mut candidates = nodes.list_nodes();
+fn parse_node(text: &str, fetcher: &AuditFetcher) -> Result<Option<AuditNode>, Status> {
+    let mut candidates = fetcher.list_nodes();
     match text {
         "" => return Ok(None),
         SELF => candidates.truncate(1),
@@ -298,7 +299,7 @@ fn parse_logs(requested: &[String]) -> Result<Vec<&'static str>, Status> {
 /// Translates the names in a query's filters to the IDs and numbers that the logs store.
 async fn parse_filter(
     request: &v1::AuditQuery,
-    nodes: &AuditFetcher,
+    fetcher: &AuditFetcher,
     names: &mut NameResolver,
 ) -> Result<v1::AuditFilter, Status> {
     let mut filter = v1::AuditFilter {
@@ -316,7 +317,7 @@ async fn parse_filter(
     // The secret access log identifies a reader by the ID of its service or volume.
     if request.logs.iter().any(|log| log == OPENS) {
         for subject in &request.who {
-            let mut readers = names.find(nodes, subject).await;
+            let mut readers = names.find(fetcher, subject).await;
             readers.retain(|object| {
                 matches!(object.kind(), v1::ObjectKind::Service | v1::ObjectKind::Volume)
             });
@@ -326,16 +327,17 @@ async fn parse_filter(
 
     for reference in &request.objects {
         let mut ids: Vec<String> =
-            names.find(nodes, reference).await.into_iter().map(|object| object.id).collect();
+            names.find(fetcher, reference).await.into_iter().map(|object| object.id).collect();
+        // A full ID is accepted even if no such object was found.
         if let Ok(id) = ObjectId::parse(reference) {
             ids.push(id.to_string());
         }
         if ids.is_empty() {
-            let text = format!(
-                "no current or removed secret, config, service or node is named {}: try its full ID",
+            return Err(Status::not_found(format!(
+                "no current or removed secret, config, service or node is named {}: \
+                 try its full ID",
                 sanitize_line(reference)
-            );
-            return Err(Status::not_found(text));
+            )));
         }
         filter.objects.append(&mut ids);
     }

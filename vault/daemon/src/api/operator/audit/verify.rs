@@ -144,7 +144,7 @@ async fn verify_one(
     checkpoints: &[Checkpoint],
 ) -> v1::VerifyAuditResponse {
     let expected = expected_chains(state, node, checkpoints);
-    let name = &node.hostname;
+    let hostname = &node.hostname;
     let mut response = v1::VerifyAuditResponse::default();
 
     let reports = match fetch_reports(manager, node, &expected).await {
@@ -153,7 +153,7 @@ async fn verify_one(
             let problem =
                 if status.code() == Code::DataLoss { "is damaged" } else { "was not checked" };
             let cause = peers::sanitize_line(status.message());
-            response.problems.push(format!("the audit log of {name} {problem}: {cause}"));
+            response.problems.push(format!("the audit log of {hostname} {problem}: {cause}"));
             return response;
         }
     };
@@ -161,22 +161,24 @@ async fn verify_one(
     let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
     let now = manager.now();
     for log in Log::ALL {
-        // Each expected state has its own report, which shows what has been lost since then.
+        // The published heads and each checkpoint have their own report, which shows what has been
+        // lost since then.
         let mut problems = Vec::new();
-        for ((chains, time), reports) in expected.iter().zip(&reports) {
-            let report = log.select(reports);
+        for ((chains, time), log_reports) in expected.iter().zip(&reports) {
+            let report = log.select(log_reports);
             for loss in report.losses(log, log.select(chains), *time, keep_secs, now) {
-                problems.push(format!("the audit log '{}' of {name} {loss}", log.name()));
+                problems.push(format!("the audit log '{}' of {hostname} {loss}", log.name()));
             }
         }
         let has_recent_finding = findings(state).any(|finding| {
             finding.node == node.id && finding.log == log && finding.is_recent(now.secs())
         });
 
+        // The first reports are those for the published heads.
         let Chain { first, first_at, head, .. } =
-            reports.first().map_or_default(|reports| log.select(reports).chain);
+            reports.first().map_or_default(|log_reports| log.select(log_reports).chain);
         response.logs.push(v1::VerifiedLog {
-            hostname: name.clone(),
+            hostname: hostname.clone(),
             log: log.name().to_owned(),
             first,
             first_at: nanos(first_at),
