@@ -122,6 +122,7 @@ impl Cluster for Daemon {
                 // Compare the availability only if the request sets it.
                 availability: request.availability.and(Some(availability)),
             };
+            // This fails if the node is in a cluster whose settings differ from the request.
             let exists = self.has_cluster(node, request.autolock, settings.clone()).await;
             if exists.map_err(errors::init_status)? {
                 let response = InitResponse { is_unchanged: true, ..Default::default() };
@@ -146,15 +147,17 @@ impl Cluster for Daemon {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Reply<JoinResponse> {
-        let volumes =
-            self.volumes_to_enable(request.get_ref().volumes, convert::is_owner(&request))?;
+        let is_owner = convert::is_owner(&request);
         let request = request.into_inner();
+        let volumes = self.volumes_to_enable(request.volumes, is_owner)?;
+
         let availability = nodes::availability(request.availability());
         let JoinRequest { remote, token, advertise_addr, listen_addr, if_missing, .. } = request;
         let listen_addr = self.listen_addr_for_join(&remote, listen_addr, &advertise_addr);
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
 
+        // With `if_missing`, repeating a join succeeds and changes nothing.
         let existing = if if_missing {
             let node = NodeSettings {
                 advertise_addr: &advertise_addr,
@@ -178,6 +181,7 @@ impl Cluster for Daemon {
             }
         };
 
+        // A new manager has finished joining only once it can vote.
         let done = outcome.is_complete || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
@@ -295,12 +299,12 @@ impl Cluster for Daemon {
             return Err(Status::invalid_argument("no changes were specified"));
         }
         if dry_run {
-            let change = if settings.is_empty() {
+            let root_action = if settings.is_empty() {
                 "change autolock"
             } else {
                 "change the settings of the cluster"
             };
-            return would_change(&manager, &context, Some(change)).await;
+            return would_change(&manager, &context, Some(root_action)).await;
         }
 
         // Both changes require the same permission, so a denial cannot leave the update half

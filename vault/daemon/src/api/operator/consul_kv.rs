@@ -97,6 +97,7 @@ async fn get_one(
     let path = name.folded();
     let audited = request_context(request).audited;
 
+    // Checks the permission and returns the key's index, both during the wait and after it.
     let index_in = |state: &State, permissions: &Permissions| -> Result<u64, Status> {
         let config = state.configs().by_name(&path);
         // Record the config first, so that searching the audit log for its name also finds denied

@@ -48,6 +48,7 @@ impl EventsService for Daemon {
         let payer = payer(&request);
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
 
+        // If `until` has already passed, there are only past events to send.
         let remaining = until.map(|until| clock::between(clock::now(), timestamp(until)));
         let end = if only_past || remaining == Some(Duration::ZERO) {
             End::AtIndex(view.state.index())
@@ -55,19 +56,19 @@ impl EventsService for Daemon {
             remaining.map_or(End::Never, End::After)
         };
 
-        let after = match after {
+        let after_index = match after {
             // Index 0 asks for all events that are still in the buffer.
             Some(0) => events.oldest(),
             Some(index) => index,
             None => view.state.index(),
         };
         // Read the first batch here, so that the call itself fails if its events are gone.
-        let first =
-            events.since(EventCursor::after(after), WAITING_MAX).map_err(events_gone_status)?;
+        let cursor = EventCursor::after(after_index);
+        let first_batch = events.since(cursor, WAITING_MAX).map_err(events_gone_status)?;
         let forgotten_until = events.evicted_until();
 
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        let sending = send_events(events, reader.clone(), first, end, sender);
+        let sending = send_events(events, reader.clone(), first_batch, end, sender);
         self.spawn_for(payer, async move {
             match end {
                 // End the stream at the requested time, even if events are pending.
@@ -113,11 +114,12 @@ async fn send_events(
         if matches!(end, End::AtIndex(last) if cursor.index >= last) {
             return;
         }
-        let next = tokio::select! {
-            next = applied.wait_for(|index| *index > cursor.index) => next.map(|index| *index),
+
+        let advanced = tokio::select! {
+            result = applied.wait_for(|index| *index > cursor.index) => result.map(|index| *index),
             () = watcher.closed() => return,
         };
-        let Ok(index) = next else { return };
+        let Ok(applied_index) = advanced else { return };
 
         (batch, cursor) = match events.since(cursor, WAITING_MAX) {
             Ok(next) => next,
@@ -130,7 +132,7 @@ async fn send_events(
         };
         // Move past log entries that had no events, so as not to wake for them again.
         if batch.is_empty() {
-            cursor = EventCursor::after(index);
+            cursor = EventCursor::after(applied_index);
         }
     }
 }

@@ -37,7 +37,10 @@ const AUDIT_SEARCH_MAX: Duration = Duration::from_millis(500);
 const AUDIT_PAGE_RECORDS: u32 = 1_000;
 const HOLDERS_NAMED_MAX: usize = 3;
 const ITEMS_PER_MESSAGE: usize = 256;
+/// The maximum number of item names or patterns in one change.
 const PATTERNS_MAX: usize = 100;
+/// The maximum number of changed items, and of problems, that the response to a change lists.
+const RESULTS_LISTED_MAX: usize = 100;
 const NOTE_BYTES_MAX: usize = 255;
 /// The number of reports that one caller can have in progress, including their transfer.
 const CALLER_REPORTS_MAX: usize = 4;
@@ -89,8 +92,9 @@ pub(super) async fn report(
     let mut reads = Reads::new();
     if with_reads && report.subject.identity().is_some() {
         let files = Files { audit: manager.audit().clone(), opens: daemon.access_log_dir()? };
-        let who = view.state.names_of(&report.subject).iter().map(ToString::to_string).collect();
-        let search = find_reads(files, &report, who, permissions.is_root(), &mut reads);
+        let names = view.state.names_of(&report.subject).iter().map(ToString::to_string).collect();
+        let search = find_reads(files, &report, names, permissions.is_root(), &mut reads);
+        // After a timeout or an error, keep the reads that were found until then.
         if !matches!(timeout(AUDIT_SEARCH_MAX, search).await, Ok(Ok(()))) {
             notes.push("Only part of the audit log was searched for reads.".to_owned());
         }
@@ -204,10 +208,11 @@ pub(super) async fn change_case(
         manager.decide_items(&context, &view.state, &report, decision, &items, &note).await?
     };
 
+    // Count the changed items before shortening their list.
     let changed_count = saturate(changed.len());
-    changed.truncate(PATTERNS_MAX);
+    changed.truncate(RESULTS_LISTED_MAX);
     problems.dedup();
-    problems.truncate(PATTERNS_MAX);
+    problems.truncate(RESULTS_LISTED_MAX);
     Ok(v1::ChangeCaseResponse { case, changed_count, changed, problems })
 }
 
@@ -302,19 +307,21 @@ async fn find_report(
 async fn find_reads(
     files: Files,
     report: &Report,
-    who: Vec<String>,
+    subject_names: Vec<String>,
     is_root: bool,
     reads: &mut Reads,
 ) -> Result<(), Status> {
+    // Flush pending records, so that the search finds the latest reads too.
     let audit = files.audit.clone();
     spawn_blocking(move || audit.sync()).await.map_err(internal)??;
 
     // If the subject is one token, ignore the identity's other logins. An empty ID matches them
     // all.
     let token_id = if let Subject::Token(id, _) = &report.subject { id } else { "" };
+    let since = report.since.nanos();
     let mut request = v1::AuditPageRequest {
         log: "reads".to_owned(),
-        filter: Some(v1::AuditFilter { who, since: report.since.nanos(), ..Default::default() }),
+        filter: Some(v1::AuditFilter { who: subject_names, since, ..Default::default() }),
         from: u64::MAX,
         backwards: true,
         limit: AUDIT_PAGE_RECORDS,
@@ -323,12 +330,14 @@ async fn find_reads(
 
     loop {
         let page = files.page(request.clone(), is_root).await?;
+        // A record's outcome is a gRPC status code, where 0 means success.
         let succeeded = page.records.into_iter().filter(|record| record.outcome == 0);
         let matching = succeeded.filter(|record| record.login.contains(token_id));
         for object in matching.flat_map(|record| record.objects) {
             reads.entry(object.id).or_default().insert(object.version);
         }
 
+        // The search goes backwards, and ends at 0 or once it passes the log's first record.
         let is_exhausted = page.next < page.first.max(1);
         if is_exhausted {
             return Ok(());
@@ -386,8 +395,9 @@ fn encode_entry(
     reads: &Reads,
 ) -> v1::ExposureItem {
     let item = &entry.item;
-    let id = item.secret();
-    let read = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
+    let secret_id = item.secret();
+    let versions_read = secret_id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
+    let exposed_reads = versions_read.filter(|number| item.versions.contains(number));
 
     let holders = listed_holders(entry);
     let named = holders.iter().take(HOLDERS_NAMED_MAX);
@@ -395,13 +405,15 @@ fn encode_entry(
         named.map(|(service, holder)| describe_holder(state, permissions, service, holder));
 
     // The rotation of a closed item's secret no longer concerns the case.
-    let secret = match id {
+    let secret = match secret_id {
         Some(id) if !item.state.is_closed() => state.secrets().get(id),
         _ => None,
     };
     let rotation = secret.and_then(|secret| secret.rotation());
     let failure = rotation.and_then(|rotation| rotation.failure.clone());
     let blocker = secret.and_then(|secret| state.round_waits_for(secret));
+    let is_waiting = blocker.is_some();
+    let problem = blocker.or(failure);
 
     v1::ExposureItem {
         name: item.name().to_owned(),
@@ -409,7 +421,7 @@ fn encode_entry(
         state: item.state.to_wire(),
         reason: permissions.reason_text(&item.reason).to_owned(),
         versions: item.versions.clone(),
-        read_versions: read.copied().filter(|number| item.versions.contains(number)).collect(),
+        read_versions: exposed_reads.copied().collect(),
         holders: descriptions.collect(),
         holder_count: saturate(holders.len()),
         closed: item.closed.as_deref().map(encode_signature),
@@ -417,10 +429,8 @@ fn encode_entry(
         next_step: entry.next_step.map_or_default(|step| step.to_wire()),
         creation_kind: entry.creation_kind.map_or_default(|kind| kind.to_wire()),
         is_rotating: state.is_rotating(item),
-        is_waiting: blocker.is_some(),
-        round_problem: blocker
-            .or(failure)
-            .map_or_default(|cause| permissions.visible_reason(&cause).to_owned()),
+        is_waiting,
+        round_problem: problem.map_or_default(|cause| permissions.visible_reason(&cause).into()),
     }
 }
 

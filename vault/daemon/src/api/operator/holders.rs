@@ -125,13 +125,12 @@ fn describe_verdict(state: &State, permissions: &Permissions, verdict: &Verdict)
 
     let holder = verdict.holder.as_ref();
     let paused_volume = verdict.paused_volume.clone();
+    let visible = paused_volume.filter(|name| permissions.may(Verb::See, Kind::Service, name));
     v1::Verdict {
         state: verdict.state.to_wire(),
         holder: holder.map(|(service, holder)| lagging_holder(state, permissions, service, holder)),
         rollbacks,
-        paused_volume: paused_volume
-            .filter(|name| permissions.may(Verb::See, Kind::Service, name))
-            .unwrap_or_default(),
+        paused_volume: visible.unwrap_or_default(),
     }
 }
 
@@ -213,21 +212,22 @@ pub(super) fn held_versions(
     HeldVersion::distinct(held).map(describe).collect()
 }
 
-/// Adds the containers and units to a volume's description.
+/// Adds the verdict, and the containers and units that use a volume, to its description. If there
+/// are too many to list, a blind spot says so.
 pub(super) fn add_volume_holders(
     state: &State,
     permissions: &Permissions,
-    service: &Service,
+    volume: &Service,
     status: &mut v1::Volume,
 ) {
-    let name = service.spec.name.as_str();
+    let name = volume.spec.name.as_str();
     status.restart_failure = state.restart_failure(name).unwrap_or_default();
-    let assessed = state.volume_holders(service, state.clock().secs());
-    let verdict = state.volume_verdict(service, &assessed);
+    let assessed = state.volume_holders(volume, state.clock().secs());
+    let verdict = state.volume_verdict(volume, &assessed);
     status.verdict = Some(describe_verdict(state, permissions, &verdict));
     status.blind_spots = verdict.blind_spots;
 
-    let stale = holders_of_stale_certificates(state, service);
+    let stale_holders = holders_of_stale_certificates(state, volume);
     let mut held_count = 0;
     for (node, usage) in state.volume_uses(name) {
         for reported in &usage.holders {
@@ -239,19 +239,19 @@ pub(super) fn add_volume_holders(
             }
 
             let host = state.node_name(node);
-            for problem in variable_problems(reported, permissions.may_see_contents(service)) {
+            for problem in variable_problems(reported, permissions.may_see_contents(volume)) {
                 status.warnings.push(format!("container {} on {host} {problem}", reported.name));
             }
 
             let key = (node, reported.name.clone());
             let holder = assessed.get(&key);
-            let is_stale = stale.contains(&key);
+            let is_stale = stale_holders.contains(&key);
             status.holders.push(v1::VolumeHolder {
                 state: holder.map_or_default(|holder| holder.state.to_wire()),
                 reason: holder.map_or_default(Holder::reason),
                 is_pending: holder.is_some_and(Holder::is_pending),
                 node_hostname: host,
-                ..describe_report(state, permissions, service, &usage.shown, reported, is_stale)
+                ..describe_report(state, permissions, volume, &usage.shown, reported, is_stale)
             });
         }
     }
@@ -283,6 +283,7 @@ fn describe_report(
     // Certificates are reported as versions of the volume itself, and so is the list of variables.
     let (certificates, values): (Vec<HeldVersion>, Vec<_>) =
         in_use.iter().partition(|held| held.object == volume.id.object());
+    // If the variables are old, an unpublished version may be their list and not a certificate.
     let is_published =
         reported.has_old_variables || certificates.iter().all(|held| published.contains(held));
     let has_certificates = volume.spec.task.has_roots || !volume.spec.task.certificates.is_empty();
@@ -294,6 +295,7 @@ fn describe_report(
         HeldCertificates::Outdated
     };
 
+    // Each outdated or deleted value counts once, and all the certificates together count once.
     let outdated_values = values.iter().filter(|held| {
         state.any_value(held.object).is_none_or(|object| !volume.expects(object, held))
     });
@@ -320,7 +322,8 @@ fn variable_problems(holder: &ReportedHolder, may_see_names: bool) -> Vec<String
             Owner::Podman | Owner::Unit(_) => "'--init --init-path /usr/bin/coffer-init'",
         };
         problems.push(format!(
-            "started without the variables: add {remedy}, or the label coffer.env=false if it needs only the files"
+            "started without the variables: add {remedy}, or the label coffer.env=false if it \
+             needs only the files"
         ));
     }
     if may_see_names && !overridden.is_empty() {

@@ -139,6 +139,8 @@ fn format_login(state: &State, login: &Login) -> String {
 /// Describes an identity or group, limited to what the caller may see. A caller whose permissions
 /// cover only some names, such as a team lead, sees only the bindings within those names and the
 /// identities that have them.
+///
+/// Returns `None` if the identity or group should not be listed for this caller.
 pub(super) fn encode_identity(
     state: &State,
     permissions: &Permissions,
@@ -157,7 +159,8 @@ pub(super) fn encode_identity(
     };
 
     let has_bindings = !message.bindings.is_empty();
-    if !permissions.may(Verb::See, Kind::Access, "*") {
+    let may_see_all = permissions.may(Verb::See, Kind::Access, "*");
+    if !may_see_all {
         return has_bindings.then_some(message);
     }
     let Some(identity) = identity else {
@@ -165,19 +168,17 @@ pub(super) fn encode_identity(
         return (has_bindings || !name.is_built_in()).then_some(message);
     };
 
-    let sessions = state.policy().sessions_of(identity, now);
+    let session_count = state.policy().sessions_of(identity, now);
+    let invitation = identity.invitation.filter(|invitation| now < invitation.until);
     Some(v1::Identity {
         id: identity.id.to_string(),
         groups: identity.groups.iter().map(ToString::to_string).collect(),
         logins: identity.logins.iter().map(|login| format_login(state, login)).collect(),
         tokens: identity.tokens.iter().map(encode_token).collect(),
-        sessions: saturate(sessions),
+        sessions: saturate(session_count),
         is_suspended: identity.is_suspended,
         until: expiry_to_nanos(identity.until),
-        invited_until: identity
-            .invitation
-            .filter(|invitation| now < invitation.until)
-            .map_or(0, |invitation| nanos(invitation.until)),
+        invited_until: invitation.map_or(0, |invitation| nanos(invitation.until)),
         ..message
     })
 }

@@ -32,6 +32,7 @@ impl v1::kv_server::Kv for Daemon {
         let name = kv::parse_path(&request.get_ref().path).map_err(kv::as_missing).or_status()?;
         let (manager, view, permissions) = self.view_for(&request).await?;
         let state = &view.state;
+
         // Record the secret first, so that the audit finds a denied read by its name.
         if let Some(audited) = &context.audited
             && let Some(secret) = state.secrets().by_name(&name.folded())
@@ -50,6 +51,7 @@ impl v1::kv_server::Kv for Daemon {
         )) = result
         {
             if attempts == READ_ATTEMPTS {
+                // The versions keep changing, so report a conflict with concurrent writes.
                 return Err(refusal_status(&Refusal::NumberTaken));
             }
             attempts += 1;
@@ -95,6 +97,7 @@ impl v1::kv_server::Kv for Daemon {
         let name = kv::parse_path(&request.path).or_status()?;
         let requested = BTreeSet::from_iter(request.versions);
 
+        // A secret or version that does not exist is skipped, and is not an error.
         let prepare = |state: &State, key: Key| {
             let Some(secret) = state.secrets().get(key.id) else { return Ok(None) };
             let mut numbers: Vec<_> =
@@ -145,11 +148,11 @@ impl v1::kv_server::Kv for Daemon {
         let rules = rules_change(settings)?;
         let labels = convert::parse_labels(labels)?;
 
-        // Merge in here, so that a retry starts from the labels that the secret has by then.
+        // Merge the labels inside the closure, so that a retry starts from the latest ones.
         let prepare = |state: &State, key: Key| {
             let labels = if merge {
-                let secret = state.secrets().get(key.id);
-                let secret = secret.ok_or_else(|| CallError::from(not_found_error(&name)))?;
+                let stored = state.secrets().get(key.id);
+                let secret = stored.ok_or_else(|| CallError::from(not_found_error(&name)))?;
                 merge_labels(&secret.labels, labels.as_ref(), &label_rm)?
             } else {
                 labels.clone()

@@ -118,13 +118,15 @@ impl Listing<'_> {
         Ok(page)
     }
 
-    /// Returns a page, in which an empty value holds the slot of each subfolder, and the
-    /// subfolders.
+    /// Returns a page of the folder's entries, and the names of the subfolders on that page. Each
+    /// subfolder has an empty placeholder in the page, so that it counts toward the limit.
     async fn list_folder(&self, folder: &str) -> Result<(Page<v1::Secret>, Vec<String>), Status> {
         let after = &self.request.after;
         let limit = convert::page_size(self.request.limit);
         let mut page = Page::new(limit);
         let mut folders = Vec::new();
+
+        // Fetch one extra entry, which shows whether there is another page.
         for key in self.state.entries(self.permissions, self.class, folder, after, limit + 1) {
             let name = format!("{folder}{key}");
             // Do not look up a subfolder, because a Consul key may have the same name.

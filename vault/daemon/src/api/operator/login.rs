@@ -70,7 +70,9 @@ fn is_fresh(challenge: &[u8], key: &KeyDigest, now_secs: u64) -> bool {
     })
 }
 
-/// Returns a challenge, and what a client needs to log in through an OIDC provider if it names one.
+/// Returns a login challenge. If the request names an OIDC provider, the response also has what the
+/// client needs to log in through it.
+///
 /// No authentication is needed, because the same details appear in the URL of every login page.
 pub(super) async fn begin(
     manager: &Manager,
@@ -157,13 +159,13 @@ pub(super) async fn log_in(
     let permissions = view.state.policy().permissions_of_key(&key, manager.now());
     permissions.require_login().or_status()?;
 
-    let port = manager.metrics().clients.port();
+    let api_port = manager.metrics().clients.port().map(|port| port.addr.port());
     Ok(v1::LoginResponse {
         identity: permissions.identity().map_or_default(|identity| identity.name.to_string()),
         session_until: permissions.session().map_or(0, |session| nanos(session.until)),
         docker_ca: client_ca(manager, &view.state),
-        other_addrs: port
-            .map_or_default(|port| other_manager_addrs(&view.state, manager, port.addr.port())),
+        other_addrs: api_port
+            .map_or_default(|port| other_manager_addrs(&view.state, manager, port)),
         pending_delay_secs: None,
     })
 }
@@ -185,7 +187,8 @@ async fn create_session(
     if !token.is_empty() {
         let token = AccessToken::parse(&token).map_err(invalid)?;
         let from = caller_address(&context)?;
-        return Ok(Progress::LoggedIn(manager.log_in_by_token(context, key, from, &token).await?));
+        let index = manager.log_in_by_token(context, key, from, &token).await?;
+        return Ok(Progress::LoggedIn(index));
     }
 
     let identity = request.identity.as_deref().map(name_from).transpose()?;
@@ -204,6 +207,7 @@ async fn create_session(
         return Ok(Progress::LoggedIn(Box::pin(logging_in).await?));
     }
 
+    // With no other credential, the request must have an SSH signature over a recent challenge.
     if !is_fresh(&request.challenge, &key, manager.wall_time().secs()) {
         return Err(Status::permission_denied(
             "the login took more than two minutes, or the manager was restarted: try again",
@@ -211,8 +215,8 @@ async fn create_session(
     }
 
     let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
-    let signer = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
-    let signer = signer.map_err(|error| {
+    let verified = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
+    let signer = verified.map_err(|error| {
         ErrorReason::SshKeyRejected.attach(Status::permission_denied(error.to_string()))
     })?;
     Ok(Progress::LoggedIn(manager.log_in(context, key, signer, invitation.as_ref()).await?))

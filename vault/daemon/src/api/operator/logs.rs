@@ -128,7 +128,8 @@ fn managers_to_query(
     state.managers().filter(|node| node.id != local_id).filter(is_needed).cloned().collect()
 }
 
-/// Streams the logs from another manager. Returns the nodes whose logs are missing, if any.
+/// Streams the logs from another manager. If that fails, returns the text that names the nodes
+/// whose logs are missing. A followed stream is retried instead, so it always returns `None`.
 async fn stream_remote(
     manager: Arc<Manager>,
     node: Arc<Node>,
@@ -248,7 +249,7 @@ pub(in crate::api) fn chunk(line: LogLine) -> LogsChunk {
 }
 
 /// Requests the service's logs from workers, including those that get tasks later. Returns the
-/// workers whose logs are missing.
+/// hostnames of the workers whose logs are missing, or an empty set for a followed stream.
 async fn stream_worker_logs(
     output: &OutputSources,
     service: ServiceId,
@@ -310,7 +311,9 @@ struct WorkerRequests {
 
 struct WorkerResult {
     tasks: Vec<TaskId>,
+    /// The time of the newest line, or the start of the requested range if there were no lines.
     last_line_nanos: u64,
+    /// Whether the worker finished its response, or the client no longer needs the rest.
     is_complete: bool,
 }
 
@@ -337,6 +340,7 @@ impl WorkerRequests {
             } else if self.is_leader
                 && let Some(node) = state.node(node)
             {
+                // Workers connect to the leader, so this one is unreachable.
                 missing.insert(node.hostname.clone());
             } else {
                 // The worker is connected to another manager, which is relaying its output. If it
@@ -410,6 +414,7 @@ async fn forward_worker_logs(
 
         last_line_nanos = last_line_nanos.max(line.at_nanos);
         if !send_line(&manager, line, &chunks).await {
+            // The client has disconnected, so do not report the remaining lines as missing.
             return WorkerResult { tasks, last_line_nanos, is_complete: true };
         }
     }

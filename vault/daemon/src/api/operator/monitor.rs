@@ -47,6 +47,7 @@ impl Monitor for Daemon {
 /// ends.
 fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
     let consensus = reader.manager.consensus();
+    // Start with the last few log entries, as far as their events are still in the buffer.
     let recent = consensus.view().state.index().saturating_sub(PAST_ENTRIES);
     let complete_after = recent.max(consensus.events().oldest());
     let heartbeat =

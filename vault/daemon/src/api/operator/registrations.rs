@@ -34,20 +34,23 @@ impl Registrations for Daemon {
         permissions.require(&required).or_status()?;
 
         // An instance without an address is reached at the one that registered it.
-        if worker_address(spec.address.unwrap_or(agent), Some(agent)).is_none() {
+        let address = spec.address.unwrap_or(agent);
+        // Apply the rules for a worker's address, which allow loopback only from loopback.
+        if worker_address(address, Some(agent)).is_none() {
             return Err(Status::invalid_argument(
                 "invalid Address: use one that other machines can reach",
             ));
         }
 
-        // Whoever can forge a forwarded address could otherwise aim probes at any host.
+        // Refuse probes if the caller's address came from a load balancer. Anyone who could forge
+        // that address could aim them at any host.
         let is_forwarded = context.actor.as_ref().is_some_and(|actor| actor.balancer.is_some());
         if is_forwarded && spec.probes().next().is_some() {
             return Err(invalid(InstanceError::ForwardedAddress));
         }
-        let ports = view.state.reserved_ports(&self.local_ports());
+        let reserved_ports = view.state.reserved_ports(&self.local_ports());
         for probe in spec.probes() {
-            probe.require_allowed(agent, &ports).map_err(invalid)?;
+            probe.require_allowed(agent, &reserved_ports).map_err(invalid)?;
         }
 
         let serial = ObjectId::from_entropy(entropy::random());
@@ -77,11 +80,12 @@ impl Registrations for Daemon {
         let serials: Vec<_> = selected.map(|registration| registration.serial).collect();
         drop(view);
 
-        // As in Consul, a program may repeat its own deregistration, so only a miss by `node`
-        // fails.
+        // As in Consul, a program may repeat its own deregistration. Finding no instance is an
+        // error only if the request names a node.
         if serials.is_empty() && node.is_some() {
             return Err(Status::not_found(
-                "Unknown service ID: pass the instance's Node as ?node=IP, and use an admin's token",
+                "Unknown service ID: pass the instance's Node as ?node=IP, and use an admin's \
+                 token",
             ));
         }
 

@@ -55,8 +55,8 @@ impl Requests for Daemon {
         let approvers = view.state.policy().approvers(&grant, manager.now(), APPROVERS_SHOWN);
 
         let id = ObjectId::from_entropy(entropy::random());
-        let created =
-            propose(&manager, context, &view.state, RequestChange::Open(id, grant)).await?;
+        let change = RequestChange::Open(id, grant);
+        let created = propose(&manager, context, &view.state, change).await?;
         let approvers = approvers.iter().map(ToString::to_string).collect();
         Ok(Response::new(v1::CreateAccessResponse { request: Some(created), approvers }))
     }

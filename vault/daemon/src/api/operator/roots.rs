@@ -42,9 +42,10 @@ impl Roots for Daemon {
 
         let external_cas = parse_external_cas(&request.external).map_err(invalid)?;
         let has_external_ca = !external_cas.is_empty();
+        let supplied =
+            SuppliedRoot::parse(request.certificate, key, has_external_ca).map_err(invalid)?;
         let options = RootRotationOptions {
-            supplied: SuppliedRoot::parse(request.certificate, key, has_external_ca)
-                .map_err(invalid)?,
+            supplied,
             external: external_cas,
             lifetime_secs: request.lifetime_secs,
             is_for_all: request.for_all,
@@ -52,6 +53,8 @@ impl Roots for Daemon {
         };
 
         let manager = self.manager()?;
+
+        // Peer keys cannot be rotated while a voter is down, so stolen ones would stay valid.
         let mut demoted = Vec::new();
         if options.is_compromised {
             // Check first, so that a rotation that would be refused demotes nobody.

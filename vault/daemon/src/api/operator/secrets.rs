@@ -164,6 +164,7 @@ async fn inspect_secret(
     let mut value =
         convert::value_with_versions(&view.state, &permissions, class, object, manager.now());
     holders::add_holder_details(&view.state, &permissions, object, &mut value);
+
     let current = object.current_version();
     value.is_unreadable =
         current.is_none_or(|version| !view.state.is_readable(object, version, manager.now()));
@@ -212,11 +213,14 @@ async fn rotate_secrets(
     request: Request<v1::RotateSecretsRequest>,
 ) -> Reply<v1::RotateSecretsResponse> {
     let v1::RotateSecretsRequest { force, only_changed, .. } = *request.get_ref();
-    let context = idempotent_context(&request, &request.get_ref().request_id)
+    let parsed_context = idempotent_context(&request, &request.get_ref().request_id)
         .map(|context| context.forced_if(force));
     if request.get_ref().batch.is_some() {
-        return Box::pin(change_secrets(daemon, context?, class, request.into_inner())).await;
+        let context = parsed_context?;
+        return Box::pin(change_secrets(daemon, context, class, request.into_inner())).await;
     }
+
+    // Only a comparison with the current values needs a view of the state.
     let baseline = if only_changed { Some(daemon.view_for(&request).await?) } else { None };
 
     // Check the size and shape of the request first, and then its ID and its values.
@@ -226,17 +230,19 @@ async fn rotate_secrets(
     if merge && !matches!(requested.as_slice(), [only] if only.is_object) {
         return Err(RequestError::Merge.into());
     }
-    let context = context?;
+    let context = parsed_context?;
     let parsed = requested.into_iter().map(|version| parse_version(class, version));
     let mut versions = parsed.collect::<Result<Vec<_>, _>>()?;
     let label = non_empty(&label).map(VersionLabel::parse_custom).transpose();
     let label = label.map_err(RequestError::from)?;
+
+    // Pending versions are read only by the canary tasks, of which there may be none.
     let readers =
         if keep_pending || canary > 0 { Readers::First(saturate(canary)) } else { Readers::All };
 
     let manager = daemon.manager()?;
     let mut is_stored = vec![true; versions.len()];
-    let mut guess = None;
+    let mut guess_charge = None;
     if let Some((_, view, permissions)) = baseline {
         // A comparison confirms a guess of the value, so it is charged unless the call succeeds.
         let charge = manager.charge_guess(&context, &permissions)?;
@@ -252,15 +258,16 @@ async fn rotate_secrets(
             return Ok(convert::response_for_objects(response, objects));
         }
         is_stored = is_new;
-        guess = Some(charge);
+        guess_charge = Some(charge);
     }
 
+    // A merge has exactly one version, as checked above.
     let changed = if merge && let Some(patch) = versions.first() {
         Box::pin(manager.patch_secret(context.clone(), class, patch, readers, label)).await?
     } else {
         manager.rotate_secrets(context.clone(), class, versions, readers, label).await?
     };
-    if let Some(charge) = guess {
+    if let Some(charge) = guess_charge {
         charge.refund();
     }
     Ok(rotate_response(&manager, &context, changed, is_stored))
@@ -472,20 +479,21 @@ async fn update_secret(
     let v1::UpdateSecretRequest { reference, expected, labels, version_limit, same, expiry } =
         request.into_inner();
 
-    if let Some(unchanged) = same {
+    if let Some(claimed) = same {
         // Docker's clients send back the whole object, but may only change its labels.
-        let value = Plaintext::new(unchanged.value);
+        let value = Plaintext::new(claimed.value);
         let (manager, view, permissions) = view_future.await?;
         let object = resolve_writable(&view.state, &permissions, class, &reference)?;
 
         // The comparison confirms a guess of the value, so it is charged unless the value matches.
-        let guess = manager.charge_guess(&context, &permissions)?;
-        let is_same = object.name.as_str() == unchanged.name
+        let charge = manager.charge_guess(&context, &permissions)?;
+        // Inspecting a secret does not return its value, so an empty value counts as unchanged.
+        let is_same = object.name.as_str() == claimed.name
             && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
         if !is_same {
             return Err(RequestError::OnlyLabels.into());
         }
-        guess.refund();
+        charge.refund();
     }
 
     let labels = convert::parse_labels(labels)?;

@@ -105,7 +105,8 @@ impl Services for Daemon {
             reference => Some(permissions.find_service(&view.state, reference).or_status()?),
         };
 
-        // Use the narrowest index.
+        // Start from an index if possible. With both a service and a node, the filter below checks
+        // the node.
         let tasks: Box<dyn Iterator<Item = &Arc<Task>>> = match (service, node) {
             (Some(service), _) => Box::new(view.state.tasks().of_service(service.id)),
             (None, Some(node)) => Box::new(view.state.tasks().on_node(node)),

@@ -42,10 +42,10 @@ impl Sessions for Daemon {
                 let jwt = Zeroizing::new(jwt);
                 let identity_name = non_empty(&identity).map(name_from).transpose()?;
                 let id = ObjectId::from_entropy(entropy::random());
-                let request =
+                let jwt_request =
                     JwtRequest { session: key, identity: identity_name.as_ref(), code: None, id };
                 let limit = RateLimitKind::JwtLogins;
-                Box::pin(manager.log_in_by_jwt(context, jwt.trim(), &request, limit)).await?
+                Box::pin(manager.log_in_by_jwt(context, jwt.trim(), &jwt_request, limit)).await?
             }
             Some(Credential::AccessToken(secret)) => {
                 let secret = Zeroizing::new(secret);
@@ -158,9 +158,11 @@ fn describe(permissions: &Permissions, now: Timestamp) -> Result<v1::BearerSessi
     };
 
     let lease = session.lease;
+    let has_parent = lease.is_some_and(|lease| lease.parent.is_some());
+    // Access tokens and child sessions are reported as such, whatever their origin.
     let kind = match session.origin {
         _ if session.is_access_token() => v1::SessionKind::AccessToken,
-        _ if lease.is_some_and(|lease| lease.parent.is_some()) => v1::SessionKind::Child,
+        _ if has_parent => v1::SessionKind::Child,
         SessionOrigin::Jwt(_) => v1::SessionKind::JwtLogin,
         SessionOrigin::Token(_) => v1::SessionKind::TokenLogin,
         SessionOrigin::SshKey(_) => v1::SessionKind::Other,

@@ -29,7 +29,7 @@ pub(super) async fn change(
     Ok(())
 }
 
-/// Compares the cluster's time with the managers' clocks, and describes any hold.
+/// Compares the cluster's time with the median of the managers' clocks, and describes any hold.
 pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Status> {
     let view = manager.read().await?;
     let times = manager.times();

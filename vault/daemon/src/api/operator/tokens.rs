@@ -29,16 +29,16 @@ impl Tokens for Daemon {
         let (id, token) =
             manager.create_token(context, options).await.map_err(token_error_status)?;
 
-        let (_, local) = self.cluster().await?;
+        let (_, local_node) = self.cluster().await?;
         let view = manager.consensus().view();
         let listed =
-            view.state.tokens().get(id).map(|token| token_message(token, view.state.clock()));
+            view.state.tokens().get(id).map(|stored| token_message(stored, view.state.clock()));
         let response = v1::CreateTokenResponse {
             token: token.to_string(),
             listed,
             serves_docker: view.state.volume_reports().any(|(_, report)| report.serves_docker),
-            advertise_addr: local.addr,
-            index: local.index,
+            advertise_addr: local_node.addr,
+            index: local_node.index,
         };
         Ok(convert::response_for_objects(response, vec![id.object()]))
     }

@@ -27,8 +27,8 @@ pub(super) async fn list(
 
     let mut page = convert::Page::new(convert::page_size(request.limit));
     let mut scan = Scan::default();
-    let visible = permissions.visible_patterns(Kind::Secret).into_iter();
-    for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
+    let patterns = permissions.visible_patterns(Kind::Secret).into_iter();
+    for deleted in patterns.flat_map(|pattern| state.trash().matching(pattern, after.clone())) {
         let Secret { id, name, labels, .. } = &deleted.secret;
         scan.visit(&deleted.secret).await;
         let is_match = filters.matches(*id, &name.folded(), labels)

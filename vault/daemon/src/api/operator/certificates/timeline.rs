@@ -24,8 +24,8 @@ pub(super) fn page(
     request: &v1::TimelineRequest,
 ) -> Result<v1::TimelineResponse, Status> {
     let kind_views: Vec<_> = TimelineKind::ALL.iter().map(|(_, word)| *word).collect();
-    let views = kind_views.iter().copied().chain([ATTENTION, ALL]);
-    if !views.clone().any(|view| view == request.show) {
+    let views = [kind_views.as_slice(), &[ATTENTION, ALL]].concat();
+    if !views.contains(&request.show.as_str()) {
         let text =
             format!("expected {ATTENTION}, or one of these kinds: {}", kind_views.join(", "));
         return Err(Status::invalid_argument(text));
@@ -33,16 +33,19 @@ pub(super) fn page(
 
     let stored = manager.metrics().stored_certificates.list_with_names(state);
     let mut timeline = Timeline::of(state, permissions, &stored, manager.wall_time().secs());
+    // Keep the short-lived certificates that renew themselves from crowding out the others.
     if request.show == ALL {
         timeline.fold();
     }
 
-    let counts = views.map(|view| {
+    let counts = views.into_iter().map(|view| {
         let total: usize = select(&timeline, view).map(|entry| entry.count).sum();
         (view.to_owned(), saturate(total))
     });
-    let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
-    let forbidden = kinds.filter(|kind| permissions.require_some(Verb::See, *kind).is_err());
+
+    // Tell the caller which parts of the timeline are missing for lack of permission.
+    let sources = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
+    let forbidden = sources.filter(|kind| permissions.require_some(Verb::See, *kind).is_err());
 
     let offset = saturate::<usize>(request.offset);
     let mut remaining = select(&timeline, &request.show).skip(offset);

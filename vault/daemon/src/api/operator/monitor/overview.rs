@@ -59,8 +59,10 @@ impl Watcher {
         let manager = &*self.reader.manager;
         let refresh_at = Instant::now() + REFRESH_INTERVAL;
 
+        // There is nothing to wait for before the first overview.
         while let Some(last) = &self.last {
             sleep(CHECK_INTERVAL).await;
+            // An overview has a status only if the caller may see the cluster.
             let may_see_managers = last.status.is_some();
             let silent = if may_see_managers {
                 find_unresponsive_managers(manager).await
@@ -113,6 +115,8 @@ async fn summarize(
         add_workers(&mut overview, manager, &state);
     }
     add_requests(&mut overview, &state, &permissions, manager.now());
+
+    // Keep only the earliest expiries from both sources.
     overview.expiries = stored_expiries(manager, &state, &permissions);
     overview.expiries.extend_from_slice(issued.expiries(&state, &permissions, manager.now()));
     overview.expiries.sort_by_key(|expiry| expiry.at);
@@ -166,17 +170,18 @@ fn stored_expiries(
     let now = manager.now();
     let mut expiries = Vec::new();
 
-    for secret in state.next_expiries(permissions, now, ENTRIES_MAX) {
-        let stored = state.secrets().by_name(&Folded::of(&secret.name));
-        let certificate_expiry = stored.and_then(|stored| stored.certificate_expiry());
+    for expiring in state.next_expiries(permissions, now, ENTRIES_MAX) {
+        let secret = state.secrets().by_name(&Folded::of(&expiring.name));
+        let certificate_expiry = secret.and_then(|secret| secret.certificate_expiry());
         expiries.push(v1::UpcomingExpiry {
             kind: ExpiryKind::Secret.into(),
-            at: nanos(secret.expires_at),
-            is_certificate: certificate_expiry == Some(secret.expires_at),
-            name: secret.name.to_string(),
+            at: nanos(expiring.expires_at),
+            is_certificate: certificate_expiry == Some(expiring.expires_at),
+            name: expiring.name.to_string(),
         });
     }
 
+    // The secrets that expire with their certificates are covered above, and are not in this list.
     for certificate in manager.metrics().stored_certificates.list_undated(state) {
         let kind = Kind::from(certificate.class);
         let Some(expiry_kind) = ExpiryKind::from_word(kind.as_str()) else { continue };
