@@ -9,8 +9,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::args::{LogFormat, LogLevel};
 
 /// Initializes logging. Must be called only once.
-pub(crate) fn start(format: LogFormat, level: LogLevel) {
-    let level = match level {
+pub(crate) fn start(format: LogFormat, log_level: LogLevel) {
+    let level = match log_level {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Warn => LevelFilter::WARN,
         LogLevel::Info => LevelFilter::INFO,

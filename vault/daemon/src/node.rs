@@ -281,13 +281,14 @@ impl Daemon {
 
         let daemon = Self::assemble(config, delivery, is_locked);
 
-        // The role may have changed while this node was down. Finish starting the old one first.
+        // This node may have been promoted or demoted while it was down. Hold the lock, so that it
+        // acts on that only after the role on disk has started.
         let guard = daemon.role_change.lock().await;
         if let Some(worker) = worker {
             daemon.start_worker(worker).await;
         } else if let Some(manager) = manager {
-            let port = daemon.bind_node_port().await;
-            let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
+            let bound = daemon.bind_node_port().await;
+            let port = bound.map_err(|source| ManagerError::Io { file: "node port", source })?;
             daemon.start_loaded_manager(manager, port).await;
         } else if !is_locked && let Some(volumes) = daemon.volumes() {
             // Outside a cluster, no volume is placed here. Do not clear their files, because the
@@ -318,6 +319,7 @@ impl Daemon {
             node_runtime: SideRuntime::start("cofferd-nodes", NICE),
             callers: SideRuntime::start("cofferd-callers", NICE),
             cpu_shares: CpuShares::new(SideRuntime::threads()),
+            // Tasks inherit this runtime's niceness, so it stays at the default of 0.
             tasks: SideRuntime::start("cofferd-tasks", 0),
             completions: Completions::default(),
             broker: Arc::default(),
@@ -361,6 +363,7 @@ impl Daemon {
     /// Starts the manager role: the controllers, the agent and the node port. Advertises `addr`
     /// unless it is empty.
     async fn start_manager_at(&self, manager: Arc<Manager>, port: NodePort, addr: String) {
+        // An explicitly advertised address takes the place of the listen address in probes.
         let listen = if self.config.advertise.is_some() { None } else { Some(self.config.listen) };
         manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
 
@@ -381,9 +384,9 @@ impl Daemon {
             // If the sender was dropped, the daemon is gone.
             stop_requests.wait_for(|stop| *stop).await.ok();
         });
-        let server = (self.config.serve_nodes)(port, tls, rpc_handler, daemon, stopped);
+        let serving = (self.config.serve_nodes)(port, tls, rpc_handler, daemon, stopped);
         let server = tokio::spawn(async move {
-            if let Err(error) = server.await {
+            if let Err(error) = serving.await {
                 tracing::error!(%error, "the node port server failed");
             }
         });
@@ -523,8 +526,10 @@ impl Daemon {
                 let manager = Arc::new(*manager);
                 tracing::info!(node = %manager.node_id(), "joined as a manager");
                 self.start_manager(Arc::clone(&manager), port).await;
-                let is_voter = manager.consensus().wait_until_voter(JOIN_TIMEOUT);
-                let is_complete = timeout(JOIN_TIMEOUT, is_voter).await == Ok(true);
+
+                // The inner limit restarts whenever data arrives, so also limit the total time.
+                let becoming_voter = manager.consensus().wait_until_voter(JOIN_TIMEOUT);
+                let is_complete = timeout(JOIN_TIMEOUT, becoming_voter).await == Ok(true);
                 Ok(JoinOutcome { role: Role::Manager, is_complete })
             }
             JoinedNode::Worker(worker) => {

@@ -140,13 +140,14 @@ impl PublicServer {
         &self,
         request: Request<Incoming>,
         transport: Transport,
-        connection: Source,
+        tcp_source: Source,
         payer: &Payer,
     ) -> Response {
         let (mut head, body) = request.into_parts();
+        // A client certificate rules out an HTTP proxy, so `X-Forwarded-For` is ignored with one.
         let forwarded = match transport {
-            Transport::TlsWithCertificate => Ok(connection),
-            Transport::Tls | Transport::Plain => self.entrance.source_of(connection, &head.headers),
+            Transport::TlsWithCertificate => Ok(tcp_source),
+            Transport::Tls | Transport::Plain => self.entrance.source_of(tcp_source, &head.headers),
         };
         let source = match forwarded {
             Ok(source) => source,
@@ -169,6 +170,7 @@ impl PublicServer {
             return self.vault.respond(sender, head, Body::new(body)).await;
         }
 
+        // Any other request is charged to its source address.
         payer.switch_to(source.address.into()).await;
         if head.uri.path().starts_with("//v1/") {
             let text = "the path starts with two slashes: remove the one at the end of VAULT_ADDR";

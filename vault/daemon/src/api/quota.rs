@@ -121,8 +121,8 @@ impl Quotas {
             body,
             max_bytes: limits.max_bytes,
             reserved: Arc::clone(&reservation),
-            head: Vec::new(),
-            missing: 0,
+            partial_header: Vec::new(),
+            missing_bytes: 0,
             surplus: None,
             is_awaited: limits.is_prompt,
             started_at: limits.is_prompt.then(Instant::now),
@@ -139,9 +139,9 @@ struct MeteredRequest {
     max_bytes: usize,
     reserved: Arc<Reservation>,
     /// The part of the next header that has arrived.
-    head: Vec<u8>,
+    partial_header: Vec<u8>,
     /// Bytes of the current message that have not arrived.
-    missing: usize,
+    missing_bytes: usize,
     /// The data that arrived after the end of a message, in the same frame. It is passed on
     /// separately, or the decoder would double its buffer beyond the reservation.
     surplus: Option<Bytes>,
@@ -155,31 +155,35 @@ struct MeteredRequest {
 }
 
 impl MeteredRequest {
-    /// Tracks gRPC message boundaries in the incoming data.
+    /// Tracks gRPC message boundaries in the incoming data, and reserves memory for each message
+    /// whose header is complete. Fails if a message exceeds the size limit or the caller's quota.
     fn track_messages(&mut self, mut data: &[u8]) -> Result<(), Status> {
         while !data.is_empty() {
-            if self.missing > 0 {
-                let consumed = self.missing.min(data.len());
-                self.missing -= consumed;
+            if self.missing_bytes > 0 {
+                let consumed = self.missing_bytes.min(data.len());
+                self.missing_bytes -= consumed;
                 data = &data[consumed..];
                 continue;
             }
 
-            let (head, rest) = data.split_at(data.len().min(HEAD_BYTES - self.head.len()));
-            self.head.extend_from_slice(head);
+            // A header may be split across frames.
+            let needed = HEAD_BYTES - self.partial_header.len();
+            let (header_part, rest) = data.split_at(needed.min(data.len()));
+            self.partial_header.extend_from_slice(header_part);
             data = rest;
 
             // Once the header is complete, the length of its message is known.
-            if let [_compression, length @ ..] = self.head.as_slice()
+            if let [_compression, length @ ..] = self.partial_header.as_slice()
                 && let Ok(length) = <[u8; 4]>::try_from(length)
             {
-                self.missing = saturate::<usize>(u32::from_be_bytes(length));
-                self.head.clear();
-                self.reserve(self.missing)?;
+                self.missing_bytes = saturate::<usize>(u32::from_be_bytes(length));
+                self.partial_header.clear();
+                self.reserve(self.missing_bytes)?;
             }
         }
 
-        self.is_awaited = self.missing > 0 || !self.head.is_empty();
+        // No deadline applies between messages, so a stream may stay idle.
+        self.is_awaited = self.missing_bytes > 0 || !self.partial_header.is_empty();
         if !self.is_awaited {
             self.timer = None;
             self.started_at = None;
@@ -227,12 +231,13 @@ impl hyper::body::Body for MeteredRequest {
         if let Some(Ok(frame)) = &mut frame
             && let Some(data) = frame.data_mut()
         {
-            // If a message ends inside this frame, hold back the bytes after it for the next poll.
-            let missing = self.missing;
+            // If a message whose header arrived in an earlier frame ends inside this one, hold back
+            // the bytes after it for the next poll. See `surplus` for the reason.
+            let message_end = self.missing_bytes;
             self.track_messages(data)?;
-            let ends_in_frame = 0 < missing && missing < data.len();
+            let ends_in_frame = 0 < message_end && message_end < data.len();
             if ends_in_frame {
-                self.surplus = Some(data.split_off(missing));
+                self.surplus = Some(data.split_off(message_end));
             }
         }
         Poll::Ready(frame)

@@ -208,9 +208,10 @@ impl Remote {
 
         loop {
             // Choose the protocol now, because `refresh` may replace the socket.
-            let consul = Endpoint::Consul { needs_tls: !self.port.is_consul_plain() };
+            let consul_endpoint = Endpoint::Consul { needs_tls: !self.port.is_consul_plain() };
             let on_api = accept_on(self.port.socket(), Endpoint::Api, &permits);
-            let on_consul = accept_on(self.port.consul_socket(), consul, &server.consul.open);
+            let on_consul =
+                accept_on(self.port.consul_socket(), consul_endpoint, &server.consul.open);
             let incoming = tokio::select! {
                 Some(incoming) = on_api => Some(incoming),
                 Some(incoming) = on_consul => Some(incoming),
@@ -380,7 +381,8 @@ impl RemoteServer {
         }
     }
 
-    /// Completes the TLS handshake if the client starts one, and identifies the client.
+    /// Completes the TLS handshake if the client starts one, and identifies the client. Returns
+    /// `None` if the connection fails or misses the deadline, or its certificate cannot be parsed.
     async fn handshake(
         &self,
         arrival: Arrival,
@@ -401,17 +403,19 @@ impl RemoteServer {
         let caller =
             RemoteCaller::identify(peer_chain, from, &self.daemon, self.trust.subscribe()).await?;
 
-        // A session's key counts only on TLS 1.3, and so cannot reach gRPC on anything older.
+        // Sessions and logins require TLS 1.3. On TLS 1.2, only a certificate from `--tls-ca`
+        // identifies a client.
         if is_tls12 && !matches!(caller, RemoteCaller::Client(_)) {
             return Some(EstablishedConnection::Anonymous(stream));
         }
 
-        // A Vault client may present an unrelated certificate, and rely on its token.
-        if matches!(caller, RemoteCaller::Stranger(_))
-            && !is_http2
-            && compat::is_request(timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?)
-        {
-            return Some(EstablishedConnection::Anonymous(stream));
+        // A Vault client may present an unrelated certificate, and rely on its token. Peek at the
+        // request to recognize such a client.
+        if matches!(caller, RemoteCaller::Stranger(_)) && !is_http2 {
+            let first_bytes = timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?;
+            if compat::is_request(first_bytes) {
+                return Some(EstablishedConnection::Anonymous(stream));
+            }
         }
 
         Some(EstablishedConnection::WithKey(stream, caller))
@@ -436,8 +440,8 @@ async fn relay(
     servers: &Servers,
 ) {
     let (relay_end, server_end) = duplex(RELAY_BYTES);
-    // Dropped with this future, which cancels requests in progress and discards those not yet
-    // started.
+    // The sender is dropped with this future. That cancels the requests in progress, and discards
+    // those that have not started.
     let (_closed_tx, closed) = oneshot::channel();
     let has_key = matches!(proof, Proof::Key(_));
 
@@ -449,6 +453,7 @@ async fn relay(
             (Protocol::Grpc, None) if has_key => drop(servers.grpc.send(Ok(connection)).await),
             // A certificate from `--tls-ca` is valid only for the HTTP APIs.
             (Protocol::Grpc, None) => {}
+            // A key without a session may only log in.
             (Protocol::Grpc, Some(_)) => drop(servers.logins.send(Ok(connection)).await),
             (Protocol::Http1, None) => (servers.docker)(connection),
             (Protocol::Http1, Some(reason)) => {

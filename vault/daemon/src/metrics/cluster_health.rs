@@ -46,8 +46,8 @@ impl ClusterHealth {
         manager.reports().wait_for_leader(manager).await;
         // If there is still no leader, skip the read, because we have already waited for an
         // election.
-        let has_read =
-            manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
+        let knows_leader = manager.consensus().raft_status().leader.is_some();
+        let has_read = knows_leader && manager.can_read().await;
         let reports = manager.reports().get(manager).await;
         let mut health = Self::from_reports(manager, &reports, Some(has_read));
 
@@ -111,6 +111,8 @@ impl ClusterHealth {
         if view.state.cluster().is_some() {
             facts.managers = managers.iter().map(|peer| peer.facts.clone()).collect();
         }
+
+        // Without a leader, report who is unreachable. With one, report its view of the members.
         if !has_leader {
             let missing = managers.iter().filter(|peer| peer.facts.has_missed_call);
             facts.missing = missing.map(|peer| peer.facts.hostname.clone()).collect();
@@ -138,6 +140,7 @@ fn local_facts(manager: &Manager, view: &View) -> HealthFacts {
     let state = &view.state;
     let cluster = state.cluster();
     let times = manager.times();
+    let (_, last_forged_node) = manager.metrics().forged.seen();
 
     HealthFacts {
         now_secs: times.wall.secs(),
@@ -157,7 +160,7 @@ fn local_facts(manager: &Manager, view: &View) -> HealthFacts {
         is_unlock_key_pending: cluster.is_some_and(|cluster| cluster.pending_unlock_key.is_some()),
         // A cluster that has not been replicated here yet counts as brand new.
         founded_secs: cluster.map_or(u64::MAX, |cluster| cluster.meta.created_at.secs()),
-        forged: manager.metrics().forged.seen().1,
+        forged: last_forged_node,
         is_root_key_exposed: state.pending_actions().root_rotation.is_some()
             && cluster.is_some_and(|cluster| cluster.root_key.is_some()),
         is_api_root_key_exposed: cluster
@@ -258,17 +261,19 @@ fn manager_health(
         stuck_ms: member.stuck_millis,
         has_other_history: reply == Some(&PeerReport::Refusal { has_other_history: true }),
         has_missed_call: reply == Some(&PeerReport::Silence),
+        // These two are 0 until the node's record and the cluster's have been replicated here.
         certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
         certificate_lifetime_secs: view.state.cluster().map_or(0, |cluster| {
             certificate_lifetime_secs(cluster).min(issued_lifetime_secs(record))
         }),
         clock: consensus.stamps().offset_of(member.raft_id),
+        // The remaining fields are filled in below, if the manager has reported them.
         has_conflict: false,
         digests: Vec::new(),
         election_timeout: None,
     };
 
-    // Only the manager itself knows the rest.
+    // Only the member itself knows the rest: read it locally, or take it from the member's report.
     let mut has_audit_sink = None;
     if member.node_id == manager.node_id().to_string() {
         facts.clock = Some(ClockOffset::default());

@@ -72,6 +72,7 @@ pub(super) async fn serve<F, A>(
     connections.shutdown().await;
 }
 
+/// Accepts connections forever, and serves each one in a task that is added to `connections`.
 async fn accept<F, A>(listener: &TcpListener, handler: Arc<F>, connections: &mut JoinSet<()>)
 where
     F: Fn(String) -> A + Send + Sync + 'static,
@@ -79,7 +80,8 @@ where
 {
     let response_permits = Arc::new(Semaphore::new(RESPONSES_MAX));
     let open_permits = Arc::new(Semaphore::new(OPEN_MAX));
-    let mut waiting: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+    // One sender for each connection that can still be evicted, oldest first.
+    let mut evictors: VecDeque<oneshot::Sender<()>> = VecDeque::new();
 
     loop {
         let Ok(permit) = Arc::clone(&open_permits).acquire_owned().await else { return };
@@ -95,12 +97,12 @@ where
         // Forget the connections that have finished. If too many remain, evict the oldest, so that
         // idle clients cannot lock out a scraper. Dropping its sender tells its task to close it.
         while connections.try_join_next().is_some() {}
-        waiting.retain(|sender| !sender.is_closed());
-        if waiting.len() >= WAITING_MAX {
-            waiting.pop_front();
+        evictors.retain(|evictor| !evictor.is_closed());
+        if evictors.len() >= WAITING_MAX {
+            evictors.pop_front();
         }
-        let (evict, evicted) = oneshot::channel();
-        waiting.push_back(evict);
+        let (evictor, evicted) = oneshot::channel();
+        evictors.push_back(evictor);
 
         let handler = Arc::clone(&handler);
         let response_permits = Arc::clone(&response_permits);
@@ -125,7 +127,7 @@ async fn serve_connection<F, A>(
 {
     // Holds one of the `RESPONSES_MAX` permits until the whole response has been written.
     let permit = OnceLock::new();
-    let serve = async |request: Request<Incoming>| {
+    let respond = async |request: Request<Incoming>| {
         permit.set(response_permits.acquire().await).ok();
         if matches!(*request.method(), Method::GET | Method::HEAD) {
             return Ok::<_, Infallible>(handler(request.uri().path().to_owned()).await);
@@ -138,9 +140,10 @@ async fn serve_connection<F, A>(
     let exchange = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service_fn(serve));
+        .serve_connection(TokioIo::new(stream), service_fn(respond));
 
     let eviction = async {
+        // Nothing is ever sent: the signal is that the sender is dropped.
         evicted.await.ok();
         // A response that has begun may finish.
         if permit.get().is_some() {

@@ -99,7 +99,7 @@ fn write_changes_and_reads(text: &mut MetricsWriter, metrics: &Metrics) {
     text.counter("coffer_reads_failed_total", help).value(number(metrics.reads_failed.value()));
 }
 
-/// Writes the counters of TLS handshakes, and of calls on the socket.
+/// Writes the counters of forged certificates, TLS handshakes and calls on the socket.
 fn write_connections(text: &mut MetricsWriter, metrics: &Metrics) {
     let (forged_total, _) = metrics.forged.seen();
     let help =
@@ -199,12 +199,12 @@ fn write_certificates_and_clocks(text: &mut MetricsWriter, managers: &[ManagerHe
     let help = "Expiry time of the manager's certificate.";
     text.gauge("coffer_certificate_expiry_timestamp_seconds", help).by_label("node_id", expiry);
 
-    let overdue = per_manager(managers, |facts| {
+    let overdue_at = per_manager(managers, |facts| {
         (facts.certificate_expiry_secs > 0).then(|| number(facts.certificate_late_secs()))
     });
     let help = "Time after which renewal of the manager's certificate is overdue.";
     text.gauge("coffer_certificate_renewal_overdue_timestamp_seconds", help)
-        .by_label("node_id", overdue);
+        .by_label("node_id", overdue_at);
 
     let difference = per_manager(managers, |facts| {
         let ahead_ns = facts.clock?.ahead_ns;

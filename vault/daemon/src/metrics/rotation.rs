@@ -24,7 +24,8 @@ pub(super) fn write(text: &mut MetricsWriter, ClusterHealth { view, facts, .. }:
     text.gauge("coffer_rotation_schedules", help).value(count(rotations.len()));
 
     let by_reason = REASONS.map(|label| {
-        (label, count(rotations.iter().filter(|rotation| reason(rotation) == Some(label)).count()))
+        let troubled = rotations.iter().filter(|rotation| reason(rotation) == Some(label));
+        (label, count(troubled.count()))
     });
     let help = "Schedules that are stuck or have failed.";
     text.gauge("coffer_rotation_schedules_troubled", help).by_label("reason", by_reason);
@@ -34,10 +35,10 @@ pub(super) fn write(text: &mut MetricsWriter, ClusterHealth { view, facts, .. }:
     text.gauge("coffer_rotation_last_success_timestamp_seconds", help)
         .value(number(last_at.map_or(0, Timestamp::secs)));
 
-    let first_due = rotations.iter().map(|rotation| rotation.next_at.secs()).min();
+    let first_due_secs = rotations.iter().map(|rotation| rotation.next_at.secs()).min();
+    let overdue_secs = first_due_secs.map_or(0, |due_secs| facts.now_secs.saturating_sub(due_secs));
     let help = "Time since the oldest unfinished round was due.";
-    text.gauge("coffer_rotation_overdue_seconds", help)
-        .value(number(first_due.map_or(0, |due_secs| facts.now_secs.saturating_sub(due_secs))));
+    text.gauge("coffer_rotation_overdue_seconds", help).value(number(overdue_secs));
 }
 
 /// Classifies a schedule's trouble as one of `REASONS`.

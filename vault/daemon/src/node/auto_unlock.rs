@@ -68,16 +68,17 @@ impl Daemon {
     async fn unlock_with(
         &self,
         command: &UnlockCommand,
-        key: OpenedUnlockKey,
+        opened: OpenedUnlockKey,
     ) -> Result<(), String> {
-        match Box::pin(self.unlock(key.key.to_text(), None)).await {
+        // The command acts as the daemon's owner, so a wrong key causes no delay for any user.
+        match Box::pin(self.unlock(opened.key.to_text(), None)).await {
             Ok(()) => {}
             // An operator typed the key first, or made this node leave.
             Err(UnlockError::NotLocked | UnlockError::NotInACluster) => return Ok(()),
             Err(UnlockError::WrongKey) => return Err(chain(&command.wrong_key())),
             Err(error) => return Err(chain(&error)),
         }
-        command.record_unlock(key.version);
+        command.record_unlock(opened.version);
 
         // No API call was made, so write the audit record that an operator's unlock would have.
         let actor = Actor {

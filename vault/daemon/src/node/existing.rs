@@ -62,13 +62,15 @@ impl Daemon {
             (Err(error), None) => return Err(error.into()),
         };
 
-        let (cluster, granted) = join::preview(remote, token).await?;
-        if cluster != membership.cluster.as_str() {
+        let (remote_cluster, token_role) = join::preview(remote, token).await?;
+        if remote_cluster != membership.cluster.as_str() {
             let text =
                 format!("not in the one at {remote}: to move it, first run 'coffer cluster leave'");
             return Err(InitError::Differs(text));
         }
-        if granted.is_some_and(|granted| granted != role) {
+
+        // The role cannot be compared if the cluster no longer knows the token.
+        if token_role.is_some_and(|token_role| token_role != role) {
             let text = match role {
                 Role::Worker => "as a worker: on a manager, run 'coffer node promote'",
                 Role::Manager => "as a manager: run 'coffer node demote'",

@@ -81,13 +81,13 @@ impl Daemon {
         for peer in manager.peers() {
             let addr = manager.dialer().address_of(peer.id.as_str()).unwrap_or(peer.addr);
             // A reply with an unknown key can be matched to a peer only by its address.
-            let is_known = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
-            let has_unknown_key = !is_known && replies.iter().any(|reply| reply.addr == addr);
+            let has_known_key = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
+            let has_unknown_key = !has_known_key && replies.iter().any(|reply| reply.addr == addr);
             others.push(ProbedManager {
                 node_id: peer.id.to_string(),
                 hostname: view.state.node(peer.id).map_or_default(|node| node.hostname.clone()),
                 addr,
-                is_reachable: is_known || has_unknown_key,
+                is_reachable: has_known_key || has_unknown_key,
                 has_unknown_key,
             });
         }
@@ -113,9 +113,9 @@ impl Daemon {
         let (manager, outcome) = match forced {
             Ok((manager, recovered)) => (manager, Ok(recovered)),
             Err(error) => {
-                let old =
+                let reopened =
                     Manager::open_with(state_dir, unlock_key.as_ref(), limits.clone()).await?;
-                (old.ok_or(ForceError::NotInACluster)?, Err(error.into()))
+                (reopened.ok_or(ForceError::NotInACluster)?, Err(error.into()))
             }
         };
 
@@ -135,8 +135,8 @@ impl Daemon {
     }
 }
 
-/// Probes the other managers and returns their replies. Fails if any reply shows that the cluster
-/// is still running.
+/// Probes the other managers and returns their replies. Fails if a reply shows that the cluster
+/// still has a leader, has been recovered without this manager, or has removed it.
 async fn require_lost_quorum(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> {
     let deadline = Instant::now() + STALE_LEADER_MAX;
     loop {

@@ -192,21 +192,22 @@ async fn join_in(
     let token = JoinToken::parse(options.token.trim()).map_err(JoinError::Token)?;
     let csr = KeyAndCsr::generate(&entropy::source())?;
 
-    let record = match &options.returning {
+    // A returning worker asks to keep its old node record.
+    let record_claim = match &options.returning {
         Some(worker) => Some(claim_record(worker, dir.as_ref(), &csr)?),
         None => None,
     };
 
     let Issued { contact, claim, chain } =
-        obtain_certificate(&options, token.root, &csr, record.as_ref()).await?;
+        obtain_certificate(&options, token.root, &csr, record_claim.as_ref()).await?;
     let key = Zeroizing::new(csr.key.expose().to_vec());
     let credentials = Credentials { chain, key, roots: contact.roots.clone() };
     let node = NodeId::parse(&claim.node)?;
     let cluster = ClusterId::parse(&claim.cluster)?;
 
-    // A returning worker stays a worker, whatever role its certificate has.
     let channel = contact.dial(&credentials, cluster).await?;
-    if claim.role == Role::Manager && record.is_none() {
+    // A returning worker stays a worker, whatever role its certificate has.
+    if claim.role == Role::Manager && options.returning.is_none() {
         let files = enroll_manager(dir, node, credentials, channel, &options.description).await?;
         return Ok(JoinedNode::Manager(Box::new(start_manager(files, limits).await?)));
     }
@@ -339,7 +340,7 @@ async fn enroll_manager(
     channel: Channel,
     description: &ManagerDescription,
 ) -> Result<Files, JoinError> {
-    let peer_keys = PeerKeys::generate()?;
+    let mut peer_keys = PeerKeys::generate()?;
     let admitted =
         client::peers::admit(channel.clone(), description, peer_keys.current.pin()).await?;
     let managers = list_managers(channel).await?;
@@ -347,7 +348,8 @@ async fn enroll_manager(
     let keyring =
         Keyring::from_keys(&admitted.keys)?.ok_or(JoinError::InvalidResponse("no data keys"))?;
 
-    let peer_keys = PeerKeys { joined: admitted.membership, ..peer_keys };
+    // Accept these peers until the log has a later membership.
+    peer_keys.joined = admitted.membership;
     let membership = Membership {
         cluster: admitted.cluster,
         node,
@@ -361,6 +363,7 @@ async fn enroll_manager(
         None => DiskKey::generate(entropy::fill)?,
     };
 
+    // Only workers use electors, when they refresh their list of managers.
     let trusted = TrustedManagers { managers, electors: Vec::new() };
     let context = membership.context();
     let encoded = managers::to_file(&trusted, disk_key.expose(), &context, entropy::random());
@@ -408,7 +411,7 @@ async fn obtain_certificate(
     }
 }
 
-/// The number of attempts made for one request.
+/// The number of attempts made for one request, including the one in progress.
 struct Attempts(usize);
 
 impl Attempts {
@@ -518,9 +521,9 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<Contact, JoinEr
 
     // Compare the clocks first, because a wrong one would look like an invalid certificate.
     let local_secs = clock::now().secs();
-    let secs = local_secs.abs_diff(remote_secs);
-    if secs > JOIN_CLOCKS_APART_SECS_MAX {
-        return Err(JoinError::Clock { secs, is_ahead: local_secs > remote_secs });
+    let skew_secs = local_secs.abs_diff(remote_secs);
+    if skew_secs > JOIN_CLOCKS_APART_SECS_MAX {
+        return Err(JoinError::Clock { secs: skew_secs, is_ahead: local_secs > remote_secs });
     }
 
     let chain: Vec<&[u8]> = server.chain.iter().map(AsRef::as_ref).collect();

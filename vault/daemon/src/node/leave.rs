@@ -54,8 +54,8 @@ pub enum LeaveError {
 }
 
 impl Daemon {
-    /// Leaves the cluster. Only the daemon's owner may do this on a manager. Returns `false` if the
-    /// other managers were unreachable and therefore still list this one.
+    /// Leaves the cluster. A manager leaves only if this is forced by the daemon's owner. Returns
+    /// `false` if the other managers still list this one, because it was locked or had no leader.
     pub async fn leave(&self, is_forced: bool, is_owner: bool) -> Result<bool, LeaveError> {
         let _guard = self.role_change.lock().await;
         // Check after taking the lock, because the node may have been promoted in the meantime.
@@ -80,7 +80,8 @@ impl Daemon {
         let is_removed = Box::pin(step_down(&manager)).await?;
         if !is_removed {
             tracing::warn!(
-                "the other managers could not remove this node: on one of them, run coffer node demote, then coffer node rm"
+                "the other managers could not remove this node: on one of them, run coffer node \
+                 demote, then coffer node rm"
             );
         }
 
@@ -139,8 +140,9 @@ async fn explain_leave_refusal(manager: &Manager) -> LeaveError {
     LeaveError::Manager { consequence }
 }
 
-/// Requests this manager's removal from Raft, and returns whether it was confirmed. Fails if a
-/// working cluster would lose its majority.
+/// Requests this manager's removal from Raft. Returns `true` once it is removed or is the only
+/// voter, and `false` if there is no leader to ask. Fails if a working cluster would lose its
+/// majority, or if the demotion does not finish in time.
 async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     let mut peers = manager.peer_addresses();
 
@@ -149,8 +151,9 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     let is_requested = tokio::select! {
         biased;
         () = wait_until_sole_voter(manager) => {
-            // A manager that is leaving at the same time can only learn of its removal from this
-            // one, even if it was removed just before this call. Stay as long as it would wait.
+            // Managers that are leaving at the same time can learn of their removal only from this
+            // one. Keep running until they are gone or their own wait has timed out. That includes
+            // any that were removed just before this call.
             peers.extend(manager.dialer().recently_removed());
             timeout(ROLE_CHANGE_TIMEOUT, wait_until_unreachable(manager, peers)).await.ok();
             return Ok(true);

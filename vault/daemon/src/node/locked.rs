@@ -45,7 +45,7 @@ pub(super) struct LockedNode {
     is_locked: AtomicBool,
     /// Users who recently tried a wrong key. The lock is held during an attempt, so attempts run
     /// one at a time.
-    tried: AsyncMutex<BTreeMap<u32, Instant>>,
+    failed_attempts: AsyncMutex<BTreeMap<u32, Instant>>,
     /// Calls received while locked, buffered for the audit log.
     calls: Mutex<VecDeque<RecordedCall>>,
     /// Stops retrying the unlock command.
@@ -70,7 +70,7 @@ impl LockedNode {
 
     /// Returns how much longer this user must wait after a wrong key.
     async fn remaining_delay(&self, user: Option<u32>) -> Duration {
-        let failed_attempts = self.tried.lock().await;
+        let failed_attempts = self.failed_attempts.lock().await;
         let failed_at = user.and_then(|user| failed_attempts.get(&user));
         failed_at
             .map_or(Duration::ZERO, |failed_at| UNLOCK_PAUSE.saturating_sub(failed_at.elapsed()))
@@ -118,7 +118,7 @@ impl Daemon {
         // Sleep before locking, so that other users are not delayed. Parallel attempts by one user
         // are rejected below.
         sleep(self.locked.remaining_delay(user).await).await;
-        let mut failed_attempts = self.locked.tried.lock().await;
+        let mut failed_attempts = self.locked.failed_attempts.lock().await;
         let _guard = self.role_change.lock().await;
 
         match self.manager() {

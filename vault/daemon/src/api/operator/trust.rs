@@ -93,9 +93,9 @@ pub(super) async fn add_login(
     request: v1::AddLoginRequest,
 ) -> Result<v1::AddLoginResponse, Status> {
     let v1::AddLoginRequest { name, binding, addr, method } = request;
-    let grant = binding
-        .map(|binding| decode_binding(Some(v1::Binding { identity: name.clone(), ..binding })));
-    let mut change = IdentityChange { grant: grant.transpose()?, ..new_identity_change(&name)? };
+    let binding = binding.map(|binding| v1::Binding { identity: name.clone(), ..binding });
+    let grant = binding.map(|binding| decode_binding(Some(binding))).transpose()?;
+    let mut change = IdentityChange { grant, ..new_identity_change(&name)? };
 
     let mut secret = None;
     match method.ok_or_else(|| invalid("expected a JWT login or a token"))? {
@@ -120,7 +120,7 @@ pub(super) async fn add_login(
     let ports = manager.metrics().clients.port_status();
     let has_only_consul = ports.port.is_none() && ports.consul.is_some();
     let is_for_consul = has_only_consul && token.is_some() && addr.is_empty();
-    let line = if is_for_consul {
+    let login_line = if is_for_consul {
         String::new()
     } else {
         let addr = login::resolve_login_addr(manager, &view.state, &addr)?;
@@ -130,7 +130,7 @@ pub(super) async fn add_login(
     let index = manager.act_for(context, action).await?.index;
     Ok(v1::AddLoginResponse {
         index,
-        line,
+        line: login_line,
         audience: jwt::audience(manager.membership().cluster.as_str()),
         token,
         token_secret: secret.map_or_default(|secret| secret.expose().to_owned()),

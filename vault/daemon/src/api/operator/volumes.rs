@@ -164,12 +164,15 @@ async fn prepare_spec(
             Ok(id) if listed.contains(&id) => id,
             _ => find_node(manager, state, &reference)?,
         };
+
+        // A worker chooses its own hostname, so an unconfirmed one must not get it a volume.
         if let Some(node) = state.node(id)
             && node.hostname == reference
             && !node.has_confirmed_hostname()
         {
             return Err(Status::failed_precondition(format!(
-                "node {id} calls itself {reference}, which any worker could. If that is right, use its ID, or run: coffer node confirm {id}"
+                "node {id} calls itself {reference}, which any worker could. If that is right, use \
+                 its ID, or run: coffer node confirm {id}"
             )));
         }
         spec.placement.nodes.insert(id);
@@ -199,7 +202,8 @@ fn take_node_references(
     }
 }
 
-/// Describes a volume, without its copies and holders.
+/// Describes a volume, without its copies and holders. Its contents are left empty if the caller
+/// may not see them.
 fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Volume {
     let name = volume.spec.name.as_str();
     let is_hidden = !permissions.may_see_contents(volume);
@@ -210,7 +214,7 @@ fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Vo
     });
 
     let copies = state.copies(volume);
-    let ready = copies.iter().filter(|copy| copy.state == CopyState::Ready).count();
+    let ready_count = copies.iter().filter(|copy| copy.state == CopyState::Ready).count();
     // The copies are sorted with the worst state first.
     let worst_state = match copies.first() {
         Some(copy) => copy.state.to_wire(),
@@ -225,7 +229,7 @@ fn summary(state: &State, permissions: &Permissions, volume: &Service) -> v1::Vo
         spec: Some(v1::VolumeSpec { placement, ..message::encode_volume(name, contents) }),
         is_hidden,
         state: worst_state,
-        ready_nodes: saturate(ready),
+        ready_nodes: saturate(ready_count),
         total_nodes: saturate(copies.len()),
         ..v1::Volume::default()
     }

@@ -43,6 +43,8 @@ impl Certs for Daemon {
         }))
     }
 
+    /// Returns one page of the certificates that match the query and that the caller may see. A
+    /// page may be empty even though more follow, because the number of records scanned is limited.
     async fn list(&self, request: Request<v1::ListCertsRequest>) -> Reply<v1::ListCertsResponse> {
         let (manager, view, permissions) = self.view_for(&request).await?;
         let query = request.get_ref();
@@ -63,6 +65,7 @@ impl Certs for Daemon {
             }
 
             if name_count >= PAGE_NAMES_MAX || scanned >= PAGE_SCAN_MAX {
+                // The next request passes this back as `after`, for `parse_position` to read.
                 page.next = format!("{}.{}", record.expiry_secs, record.serial);
                 break;
             }
@@ -80,6 +83,8 @@ impl Certs for Daemon {
         )))
     }
 
+    /// Revokes a requester's certificates, or one certificate by its serial number. With
+    /// `is_unlisted`, the serial number needs no record, but must be given in full.
     async fn revoke(&self, request: Request<v1::RevokeCertRequest>) -> Reply<v1::ChangeResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
         let query = request.get_ref();
@@ -88,7 +93,8 @@ impl Certs for Daemon {
             text => Reason::parse(text).ok_or_else(|| invalid("unknown revocation reason"))?,
         };
 
-        // Only a single certificate with a record can be checked against the caller's names.
+        // Only a single certificate with a record can be checked against the caller's names. The
+        // other two forms therefore need permission over all certificates.
         let is_by_requester = !query.requester.is_empty();
         if is_by_requester || query.is_unlisted {
             let required = RequiredPermission::on_all(Verb::Write, Kind::Cert);

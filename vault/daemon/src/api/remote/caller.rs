@@ -50,7 +50,9 @@ impl RemoteCaller {
         }
 
         let mut client = Client::authenticate(peer_chain, trust, Arc::clone(daemon)).ok()?;
-        // Another manager may have just created a session for this key, or issued its certificate.
+
+        // Another manager may have just created a session for this key, or issued its certificate
+        // from the workload CA. If either is possible, catch up with the leader before deciding.
         if let Ok(manager) = daemon.manager()
             && (client.verify().is_err()
                 || manager.consensus().with_state(|state| state.workload().authority.is_some()))
@@ -65,12 +67,14 @@ impl RemoteCaller {
                 tracing::info!(%from, name, serial, "a Docker API client connected");
                 return Some(Self::Client(Box::new(client)));
             }
+            // `--tls-ca` trusts these certificates, but they are not meant for clients.
             Err(
                 rejection @ (ClientRejection::Server
                 | ClientRejection::Node
                 | ClientRejection::Workload),
             ) => {
-                tracing::warn!(%from, reason = chain(&rejection), "a Docker API client was refused");
+                let reason = chain(&rejection);
+                tracing::warn!(%from, reason, "a Docker API client was refused");
             }
             // Every login starts with an unknown key, so this is normal.
             Err(rejection) => {

@@ -41,7 +41,8 @@ pub(super) struct Client {
     pub(super) certificate: ClientCertificate,
     trust: watch::Receiver<Option<Arc<ClientTrust>>>,
     daemon: Arc<Daemon>,
-    /// The earliest expiry time in the client's chain.
+    /// The earliest expiry time in the client's chain, or 0 if the chain has yet to be verified
+    /// against the current `--tls-ca`.
     valid_until_secs: u64,
 }
 
@@ -58,8 +59,8 @@ impl Client {
         Ok(Self { chain, certificate, trust, daemon, valid_until_secs: 0 })
     }
 
-    /// Checks the client, verifying its chain again if the files have changed or a certificate has
-    /// expired.
+    /// Checks that the client may use the API. Its chain is verified on the first call, and again
+    /// only once `valid_until_secs` has passed or been reset.
     pub(super) fn verify(&mut self) -> Result<(), ClientRejection> {
         let now_secs = self.daemon.wall_time().secs();
         // Verify the chain first. Anyone can present a certificate, so the checks below should only
@@ -88,6 +89,7 @@ impl Client {
             return Err(ClientRejection::Workload);
         }
 
+        // A certificate that states no key usage is accepted, but reported.
         if !certificate.has_purpose {
             self.daemon.metrics().clients.record_missing_key_usage(&certificate.name);
         }

@@ -107,8 +107,8 @@ impl ConsulServer {
             }
         };
 
-        let serving = payer.run(serving.boxed(), &self.slots, &self.daemon.cpu_shares);
-        if let Some(Err(error)) = serving.await {
+        let outcome = payer.run(serving.boxed(), &self.slots, &self.daemon.cpu_shares).await;
+        if let Some(Err(error)) = outcome {
             tracing::debug!(%from, %error, "a connection to Consul's API failed");
         }
     }

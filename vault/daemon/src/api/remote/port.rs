@@ -215,6 +215,7 @@ impl Port {
         let cluster = state.as_ref().and_then(|state| state.cluster());
         let secrets = cluster.and_then(|cluster| cluster.settings.api.certificate.secrets());
         let (Some(manager), Some(state), Some(secrets)) = (manager, state, secrets) else {
+            // This node is not a manager, or the settings name no certificate.
             self.pair = None;
             return;
         };
@@ -223,9 +224,14 @@ impl Port {
             Ok(pair) => self.pair = Some(pair),
             Err(error) => {
                 self.pair_failed_secs = Some(now_secs);
+
+                // A manager that starts when only one of the two secrets has been rotated has no
+                // previous certificate, so look for one among their earlier versions.
                 if self.pair.is_none() {
                     self.pair = secret_pair::find_earlier_pair(manager, &state, secrets);
                 }
+
+                // Log a problem once, not on every retry.
                 self.status.pair_problem = Some(error.to_string());
                 if self.status.pair_problem != previous_problem {
                     tracing::warn!(%error, "cannot load the API port's new certificate");
