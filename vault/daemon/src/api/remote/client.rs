@@ -89,7 +89,7 @@ impl Client {
             return Err(ClientRejection::Workload);
         }
 
-        // A certificate that states no key usage is accepted, but reported.
+        // A certificate without an extended key usage is accepted, but reported.
         if !certificate.has_purpose {
             self.daemon.metrics().clients.record_missing_key_usage(&certificate.name);
         }
