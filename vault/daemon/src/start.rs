@@ -206,7 +206,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     // Do this first, because tasks may be blocked reading their secrets.
     let InheritedTasks { shared, tasks } = coffer_agent::inherit(inherited, &context)?;
 
-    let systemd = std::env::var_os("NOTIFY_SOCKET");
+    let notify_socket = std::env::var_os("NOTIFY_SOCKET");
     let is_rootless = args.rootless && !is_root;
     let (state_dir, run_dir) = prepare_dirs(&mut args, is_rootless)?;
 
@@ -242,11 +242,11 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     // Report readiness only now that the sockets exist.
     supervisor.notify_serving();
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
-    systemd::notify(systemd.as_deref(), READY);
+    systemd::notify(notify_socket.as_deref(), READY);
     tracing::info!(socket = %run_dir.socket().display(), "serving");
 
     let unlock_task = daemon.start_auto_unlock();
-    let served = serve_until_stopped(socket, remote, &daemon, stop_signal, systemd).await;
+    let served = serve_until_stopped(socket, remote, &daemon, stop_signal, notify_socket).await;
 
     // Shut down in order even if the server failed, and only then report its error.
     if let Some(volumes) = &volumes {
@@ -342,14 +342,15 @@ fn build_config(
     let audit = args.audit();
     let unlock_command = args.unlock_command(is_rootless).map(Arc::new);
 
-    // Port 0 lets the kernel choose, so it names no port of the daemon's.
+    // Tell the confiner the API and metrics ports. Port 0 only asks the kernel to pick one.
     let addrs = [args.api_addr, args.metrics_addr].into_iter().flatten();
-    let ports = addrs.map(|addr| addr.port()).filter(|port| *port != 0).collect();
-    let confiner = Confiner::detect(&args.run_dir, args.tasks_memory, ports);
+    let daemon_ports = addrs.map(|addr| addr.port()).filter(|port| *port != 0).collect();
+    let confiner = Confiner::detect(&args.run_dir, args.tasks_memory, daemon_ports);
     if !args.dedicated {
         confiner.log_capabilities();
     }
 
+    // `--task-data-memory` defaults to a quarter of the memory that the confiner reports.
     let default_bytes = (confiner.memory_bytes() / 4).max(TASK_DATA_BYTES_MIN);
     let task_data_bytes = args.task_data_memory.unwrap_or(default_bytes);
     if let Some(volumes) = &volumes {
@@ -476,7 +477,8 @@ pub fn supervise() -> ExitCode {
     let runs_as_root = rustix::process::geteuid().is_root() && !parsed.rootless;
     if !runs_as_root && !parsed.dedicated {
         tracing::error!(
-            "the supervisor requires root. Start cofferd directly instead; its tasks will then stop when it does"
+            "the supervisor requires root. Start cofferd directly instead; its tasks will then \
+             stop when it does"
         );
         return ExitCode::FAILURE;
     }

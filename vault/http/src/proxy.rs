@@ -56,7 +56,7 @@ impl Proxy {
     fn choose(setting: &str, exceptions: &str, host: &str) -> Result<Option<Self>, ProxyError> {
         let is_loopback = host.eq_ignore_ascii_case("localhost")
             || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        // The matcher takes `*` to mean every name, but no address.
+        // Handle `*` here, because the matcher applies it to host names but not to IP addresses.
         if setting.is_empty() || is_loopback || exceptions.trim() == "*" {
             return Ok(None);
         }
@@ -65,7 +65,9 @@ impl Proxy {
             return Ok(None);
         };
 
-        // Ask with a valid proxy first, because the matcher also returns nothing for an invalid one.
+        // Check the exceptions with a placeholder proxy. The matcher returns `None` both for an
+        // exempt host and for an invalid setting, and only the latter is an error. It expects
+        // `*.example.com` to be written as `.example.com`.
         let matcher = Matcher::builder().https("proxy").no(exceptions.replace("*.", "."));
         let is_exempt = matcher.build_lossy().intercept(&target).is_none();
         if is_exempt {
@@ -95,7 +97,8 @@ impl Proxy {
     }
 
     /// Asks the proxy, with a CONNECT request, to relay a new connection to `host`. Returns that
-    /// connection once it is ready for the TLS handshake.
+    /// connection once it is ready for the TLS handshake. `connecting` opens the connection to the
+    /// proxy itself.
     pub async fn tunnel<S>(
         &self,
         connecting: impl Future<Output = io::Result<S>>,

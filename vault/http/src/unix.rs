@@ -122,6 +122,7 @@ impl UnixClient {
             return Ok(response.into_body());
         }
 
+        // Docker reports errors as `{"message": "..."}`. For any other body, report the status.
         let error_body = read(response.into_body()).await?;
         let error: Value = serde_json::from_slice(&error_body).unwrap_or_default();
         let text = match error["message"].as_str() {

@@ -116,6 +116,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
             Next::Within(pause) => Some(pause),
         };
 
+        // Wait for the watched state or the leadership to change, or for the controller's deadline.
         // Both channels close when consensus stops.
         tokio::select! {
             changed = views.wait_for(|view| controller.watched(&view.state) != watched) => {

@@ -317,7 +317,7 @@ impl Manager {
         dialer.update(|peers| peers.set_joined(peer.joined));
 
         let subdir = |file| dir.subdir(file).map_err(|source| ManagerError::Io { file, source });
-        let snapshot_folder = subdir(SNAPSHOTS)?;
+        let snapshot_dir = subdir(SNAPSHOTS)?;
         let mark = MarkFile { dir: Arc::clone(&dir), name: LOG_MARK.to_owned() };
         let log_location = log::LogLocation { dir: subdir(LOG)?, mark };
 
@@ -339,7 +339,7 @@ impl Manager {
             log_key,
             log_location,
             log_options: limits.log,
-            snapshot_folder,
+            snapshot_folder: snapshot_dir,
             audit: audit.clone(),
             on_fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             // A leader whose disk hangs steps down, and a paused machine looks the same.
@@ -495,13 +495,14 @@ impl Manager {
         self.catch_up().await.map(drop)
     }
 
-    /// Checks an action and proposes it. `act_for` adds the metrics.
+    /// Checks an action and proposes it, without counting it in the metrics as `act_for` does.
     async fn act_uncounted(
         &self,
         context: RequestContext,
         action: Action,
     ) -> Result<Changed, CallError> {
-        // A follower's own changes, such as its tasks' statuses, must not hold up the cluster.
+        // Low disk space blocks users' changes, and all changes on the leader. A follower's own
+        // changes, such as its tasks' statuses, are exempt so that it cannot hold up the cluster.
         if context.actor.is_some() || *self.consensus.watch_is_leader().borrow() {
             self.require_disk_space()?;
         }

@@ -22,7 +22,9 @@ pub struct NodeChange {
 const ATTEMPTS_MAX: usize = 10;
 
 impl Daemon {
-    /// Updates a node. For a role change, waits until Raft's membership reflects it.
+    /// Updates a node. For a role change, waits until Raft's membership reflects it. If
+    /// another change to the node gets in first, the update is rebuilt from the new record, unless
+    /// the caller named a version or a request ID.
     pub async fn update_node(
         &self,
         context: RequestContext,
@@ -59,7 +61,7 @@ impl Daemon {
                 Err(coffer_manager::CallError::Refused(
                     Refusal::OutOfSequence | Refusal::DemotionInProgress { .. },
                 )) if may_retry => continue,
-                changed => changed?,
+                result => result?,
             };
 
             // Release the manager before waiting, because it may be the one that is being demoted.

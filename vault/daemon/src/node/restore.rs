@@ -32,7 +32,8 @@ impl Daemon {
             return Err(InitError::Exists);
         }
         if self.require_no_cluster().is_ok() {
-            // A failed join may have saved a listen address.
+            // Discard any listen address that a failed join saved. A worker or a locked manager
+            // keeps its address, because it still belongs to a cluster.
             self.forget_listen_addr().map_err(InitError::Port)?;
         }
 

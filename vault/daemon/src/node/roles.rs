@@ -64,21 +64,21 @@ impl Daemon {
         }
 
         let mut deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
-        let last_deadline = deadline + JOIN_COPY_TIMEOUT;
+        let hard_deadline = deadline + JOIN_COPY_TIMEOUT;
 
         // Do not hold a reference to the manager while sleeping, because this may be the manager
         // that is being demoted.
         while !self.has_role(&change)? {
-            let is_late = Instant::now() >= deadline;
-            if is_late {
+            let is_overdue = Instant::now() >= deadline;
+            if is_overdue {
                 // Allow more time while a new manager is still receiving the cluster's data.
                 let remaining = self.time_left_to_copy(change.id).await;
-                deadline = last_deadline.min(Instant::now() + remaining);
+                deadline = hard_deadline.min(Instant::now() + remaining);
             }
 
             // Give up if the deadline could not be extended. Asking about the copy takes time, so
             // check the role once more first.
-            if is_late && Instant::now() >= deadline && !self.has_role(&change)? {
+            if is_overdue && Instant::now() >= deadline && !self.has_role(&change)? {
                 return Err(self.role_timeout_error(change).await.into());
             }
             sleep(CHECK_EVERY).await;

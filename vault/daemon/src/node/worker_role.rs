@@ -65,11 +65,11 @@ impl Daemon {
     /// Switches a promoted worker to the manager role. Nothing changes on failure.
     async fn become_manager(&self, worker: &Worker) -> Result<(), InitError> {
         // Do not wait for the lock. An init, leave or unlock has priority, and may be waiting for
-        // this task.
+        // this task. The caller retries after any error.
         let Ok(_guard) = self.role_change.try_lock() else { return Err(InitError::Exists) };
 
         // `--advertise-addr` takes precedence over the address that the node joined with, which may
-        // be out of date.
+        // be out of date. An empty address makes `node_port` use the configured one.
         let join_addr = match self.config.advertise {
             Some(_) => String::new(),
             None => worker.addresses().local_addr,
@@ -157,6 +157,7 @@ async fn run_worker(
     worker: Arc<Worker>,
     mut control: watch::Receiver<WorkerControl>,
 ) {
+    // The daemon owns this task, so hold a strong reference to it only briefly.
     let info = daemon.upgrade().map(|daemon| WorkerInfo {
         opens: daemon.config.state_dir.join(coffer_audit::secret_access::DIRECTORY),
         logs: daemon.logs.clone(),
@@ -177,6 +178,8 @@ async fn run_worker(
             return;
         }
 
+        // The session ended because this node was promoted. If it cannot switch roles yet, it
+        // carries on as a worker and tries again.
         let Some(daemon) = daemon.upgrade() else { return };
         let Err(error) = daemon.become_manager(&worker).await else { return };
         let error = coffer_os::error_chain::chain(&error);

@@ -143,6 +143,7 @@ fn encode_objects(record: &Record) -> Vec<v1::AuditObject> {
     let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
     let mut objects = Vec::new();
     for (id, version) in record.touched.iter().zip(versions) {
+        // A record has the kind and name of an object only if the call removed it.
         let removed = record.removed.iter().find(|object| object.id == *id);
         let kind = removed.and_then(|object| v1::ObjectKind::from_word(&object.kind.to_string()));
         let kind = kind.unwrap_or_default().into();
@@ -162,6 +163,7 @@ fn encode_objects(record: &Record) -> Vec<v1::AuditObject> {
     objects
 }
 
+/// Encodes an entry of the secret access log as an audit record. Its outcome is a gRPC status code.
 fn encode_open(entry: OpenLogEntry) -> v1::AuditRecord {
     let OpenLogEntry { number, at, details: access, times } = entry;
     let outcome = if access.is_refused { Code::PermissionDenied } else { Code::Ok };

@@ -43,7 +43,8 @@ pub async fn root(channel: Channel) -> Result<RootCaInfo, Status> {
     Ok(RootCaInfo { roots, now_secs })
 }
 
-/// Asks a manager to sign a certificate request.
+/// Asks a manager to sign a certificate request. With a `claim`, the node asks to get its old
+/// record back instead of a new one.
 pub async fn issue(
     channel: Channel,
     csr: String,

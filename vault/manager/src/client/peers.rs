@@ -115,7 +115,8 @@ pub async fn admit(
     })
 }
 
-/// Announces this manager's address to a peer, and asks which of `members` have been removed.
+/// Announces this manager's address to a peer, and asks which of `members` have been removed. Each
+/// member is given as its node ID and Raft ID.
 pub async fn probe(
     channel: Channel,
     membership: Membership,

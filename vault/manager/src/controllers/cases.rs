@@ -64,24 +64,26 @@ impl Controller for Cases {
         let now = manager.now();
         self.up_to_date.retain(|_, validity| validity.holds(state, now));
         self.secret_indexes.retain(|number, _| state.exposure().cases.contains_key(number));
-        if !is_leader || !self.watched(state) {
+
+        let has_open_cases = self.watched(state);
+        if !is_leader || !has_open_cases {
             return Ok(Next::Change);
         }
 
-        let mut busy = Duration::ZERO;
+        let mut busy_time = Duration::ZERO;
         for case in self.take_due_cases(state) {
             // Any write may have created a duplicate of an exposed value. Look for one after every
             // write, so that all writes look the same from outside.
-            let latest = state.secrets().iter().map(|secret| secret.meta.version_index).max();
-            let is_compared = self.secret_indexes.get(&case.number) == Some(&latest);
-            let duplicates = if is_compared { Duplicates::Deferred } else { Duplicates::OneEntry };
+            let last_write = state.secrets().iter().map(|secret| secret.meta.version_index).max();
+            let is_unchanged = self.secret_indexes.get(&case.number) == Some(&last_write);
+            let duplicates = if is_unchanged { Duplicates::Deferred } else { Duplicates::OneEntry };
 
             let (elapsed, validity) = manager.advance_case(&case.subject, duplicates).await?;
-            self.secret_indexes.insert(case.number, latest);
+            self.secret_indexes.insert(case.number, last_write);
             self.up_to_date.insert(case.number, validity);
-            busy += elapsed;
+            busy_time += elapsed;
         }
-        Ok(Next::After(POLL_INTERVAL.max(busy * PAUSE_FACTOR)))
+        Ok(Next::After(POLL_INTERVAL.max(busy_time * PAUSE_FACTOR)))
     }
 }
 

@@ -56,15 +56,18 @@ impl Controller for InstanceChecks {
             return Ok(Next::Change);
         }
 
-        let ports = view.state.reserved_ports(&self.local_ports);
+        let reserved_ports = view.state.reserved_ports(&self.local_ports);
         let now = manager.now();
         let report = manager.with_check_timers(|timers, now_ms| {
-            // An older view might lack an instance whose timer was just updated, and discard it.
+            // Read the latest state. `view` might lack an instance whose timer was just updated,
+            // and that timer would then be discarded.
             let state = manager.consensus().view().state;
+
+            // Collect the probes that have finished, and start those that are due.
             while let Some(Ok((probe, status))) = self.probes.try_join_next() {
                 timers.finish(&probe, status);
             }
-            for probe in timers.start_probes(&state, &ports, now_ms) {
+            for probe in timers.start_probes(&state, &reserved_ports, now_ms) {
                 self.probes.spawn(run(probe));
             }
             timers.report(&state, now, now_ms)

@@ -54,7 +54,7 @@ async fn probe_until_removed(manager: &Manager) {
         manager.dialer().start_raft();
     }
 
-    let mut probe_at = Instant::now();
+    let mut next_probe_at = Instant::now();
     let mut logged_problem = None;
     loop {
         let has_leader = manager.consensus().raft_status().leader.is_some();
@@ -65,18 +65,20 @@ async fn probe_until_removed(manager: &Manager) {
 
         // A removed manager no longer hears from the leader, so it has to ask its peers.
         let is_being_demoted = demotion(manager) == Some(Demotion::Started);
-        let is_probe_due = !has_leader && Instant::now() >= probe_at;
+        let is_probe_due = !has_leader && Instant::now() >= next_probe_at;
         if is_being_demoted || is_probe_due {
             let replies = manager.probe_peers().await;
             if is_removed(manager, &replies) {
                 return;
             }
+
+            // Stop serving if the peers have gone on with a different history from this manager's.
             if !has_leader && is_abandoned(manager, &replies) {
                 let is_listed =
                     replies.iter().any(|reply| reply.has_other_history && reply.reports_membership);
                 manager.consensus().record_conflict(is_listed).await;
             }
-            probe_at = Instant::now() + PROBE_EVERY;
+            next_probe_at = Instant::now() + PROBE_EVERY;
 
             // Warn once for each problem, not after every probe.
             let problem = if has_leader { None } else { problem(manager, &replies) };

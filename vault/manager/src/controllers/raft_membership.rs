@@ -96,14 +96,14 @@ async fn advance_membership(manager: &Manager) -> Result<bool, StepError> {
 
 /// Tries the possible membership changes in order until one succeeds. Returns `false` if there was
 /// none to try, and the last error if all failed. The two callbacks let tests replace Raft.
-async fn try_steps<Round, Taken>(
+async fn try_steps<Round, Applied>(
     mut membership_view: MembershipView,
     heartbeat_round: impl Fn() -> Round,
-    take: impl Fn(MembershipView, MembershipStep) -> Taken,
+    apply: impl Fn(MembershipView, MembershipStep) -> Applied,
 ) -> Result<bool, StepError>
 where
     Round: Future<Output = BTreeSet<u64>>,
-    Taken: Future<Output = Result<(), StepError>>,
+    Applied: Future<Output = Result<(), StepError>>,
 {
     let mut result = Ok(false);
     for step in membership_view.steps() {
@@ -115,11 +115,13 @@ where
             for member in &mut membership_view.members {
                 member.is_responsive = responsive.contains(&member.raft_id);
             }
+            // Skip the step if the fresh responses no longer call for it.
             if !membership_view.steps().contains(&step) {
                 continue;
             }
         }
-        result = take(membership_view.clone(), step).await.map(|()| true);
+
+        result = apply(membership_view.clone(), step).await.map(|()| true);
         if result.is_ok() {
             break;
         }
@@ -163,8 +165,8 @@ async fn apply_step(
         MembershipStep::UpdateMember(record) => MemberChange::SetMember(to_listed(record)),
         MembershipStep::RemoveLearner(raft_id) => MemberChange::RemoveLearner(raft_id),
         MembershipStep::HandOver => {
-            let is_done = manager.consensus().hand_over(ElectionReason::Demotion).await;
-            return if is_done { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
+            let has_successor = manager.consensus().hand_over(ElectionReason::Demotion).await;
+            return if has_successor { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
         }
         MembershipStep::ChangeRaftPeer(id, raft_id, change) => {
             let members = &membership_view.members;

@@ -145,11 +145,12 @@ fn ignore_stale_step(result: Result<(), CallError>) -> Result<(), CallError> {
 /// Proposes the next step of the rotation in progress, if one is due. Runs on the leader.
 async fn drive(manager: &Manager) -> Result<(), FollowError> {
     let view = manager.read().await?;
-    let rotation = view.state.cluster().and_then(|cluster| cluster.roots.change.as_ref());
-    let Some(rotation) = rotation.map(|change| change.rotation) else { return Ok(()) };
+    let change = view.state.cluster().and_then(|cluster| cluster.roots.change.as_ref());
+    let Some(rotation) = change.map(|change| change.rotation) else { return Ok(()) };
 
     let now = manager.now();
-    // Across a gap in the cluster's time, the nodes' silences and the grace period would be wrong.
+    // If the cluster's time has jumped, wait until the log records that gap. Until then, the time
+    // that each node has been silent and the grace period would be miscalculated.
     if view.state.is_before_gap(now) {
         return Ok(());
     }

@@ -45,11 +45,13 @@ impl Controller for Scheduler {
             return Ok(Next::Change);
         }
         let now = manager.now();
-        // After a gap in the cluster's time, the tasks' ages are misleading until it is logged.
+        // If the cluster's time has jumped, the tasks' ages are misleading until the log records
+        // that gap.
         if view.state.is_before_gap(now) {
             return Ok(Next::After(Self::RETRY));
         }
 
+        // Planning is throttled: `pause` is how long to rest after this pass.
         let drains = self.drains.clone();
         let Pass { plan, drains, watches_values, pause } =
             view.run_blocking(move |state| run_pass(state, now, drains)).await;

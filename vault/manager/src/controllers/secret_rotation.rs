@@ -47,11 +47,12 @@ impl Controller for SecretRotation {
         }
 
         let now = manager.now();
-        let task = view.run_blocking(move |state| {
+        // Find the due steps on a blocking thread. `pause` limits the CPU time that this takes.
+        let scan = view.run_blocking(move |state| {
             let throttle = Throttle::begin();
             (due_steps(state, now), throttle.end())
         });
-        let (due, pause) = task.await;
+        let (due, pause) = scan.await;
 
         for (secret, step) in &due {
             let action = action_for(manager, &view.state, secret, step);

@@ -48,7 +48,8 @@ impl Controller for Timekeeper {
         if !has_leader || state.cluster().is_none() {
             return Ok(Next::Within(CHECK_INTERVAL));
         }
-        // The lead is unknown until the managers' clocks have been compared.
+        // How far the cluster's time is ahead of the median clock is unknown until the managers'
+        // clocks have been compared.
         let Some(lead_ns) = times.lead_ns() else { return Ok(Next::Within(CHECK_INTERVAL)) };
 
         if is_leader && self.is_tick_due(state, &times, lead_ns) {

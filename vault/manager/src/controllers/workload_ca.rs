@@ -52,6 +52,8 @@ impl Controller for WorkloadCa {
         let expired_by = times.wall.min(times.stamp);
         let is_on_hold = view.state.time_history().hold.is_some();
         let has_root_key = workload.keys.contains_key(&authority.root().id);
+
+        // In order of priority: sweep expired records, replace the signer, advance a root rotation.
         let action = if workload.records.needs_sweep(expired_by.secs(), is_on_hold) {
             Some(CertAction::Sweep(expired_by.secs()))
         } else if authority.is_signer_due(times.wall.secs()) && has_root_key {
@@ -63,6 +65,9 @@ impl Controller for WorkloadCa {
             let trusted_secs = view.state.trusted_time(expired_by).secs();
             let blockers =
                 view.run_blocking(move |state| state.rotation_blockers(trusted_secs)).await;
+
+            // Check again soon if a blocker can clear up by itself. One that needs an operator only
+            // gets the idle interval.
             if blockers.iter().any(|blocker| !blocker.needs_operator) {
                 return Ok(Next::Within(ROTATION_INTERVAL));
             }

@@ -205,7 +205,9 @@ impl Manager {
 
         let grant = self.verify_join_token(&view, cluster, token)?;
         let role = grant.role;
-        if role == Role::Manager && level.is_none() {
+        // Only `cofferd` reports a feature level.
+        let is_docker_engine = level.is_none();
+        if role == Role::Manager && is_docker_engine {
             // A Docker Engine cannot be a manager. Reject it before a certificate is issued or a
             // record is created.
             return Err(AdmitError::Engine);
@@ -239,12 +241,13 @@ impl Manager {
             availability,
             level: level.unwrap_or(Level::FIRST),
             token: grant.token,
-            engine: level.is_none().then(|| Engine { request: request.to_vec() }),
+            engine: is_docker_engine.then(|| Engine { request: request.to_vec() }),
             ..new_node(id, issued)
         };
 
         let id = self.propose_admission(Box::new(node), returning.is_some()).await?;
-        tracing::info!(node = %id, ?role, token = grant.token.map(tracing::field::display), "a node joined");
+        let token_id = grant.token.map(tracing::field::display);
+        tracing::info!(node = %id, ?role, token = token_id, "a node joined");
         Ok(id)
     }
 
@@ -423,10 +426,10 @@ impl Manager {
         let token = JoinToken::parse(text.trim()).map_err(|_| AdmitError::Token)?;
 
         // Make every comparison before acting on any, so that timing does not show which failed.
-        let worker = self.open_internal(cluster, Kind::WorkerToken)?;
-        let manager = self.open_internal(cluster, Kind::ManagerToken)?;
-        let is_worker = token.secret.equals(worker.expose());
-        let is_manager = token.secret.equals(manager.expose());
+        let worker_token = self.open_internal(cluster, Kind::WorkerToken)?;
+        let manager_token = self.open_internal(cluster, Kind::ManagerToken)?;
+        let is_worker = token.secret.equals(worker_token.expose());
+        let is_manager = token.secret.equals(manager_token.expose());
         let digest = TokenDigest(token.secret.digest(cluster.id.as_str()));
         let stored = view.state.tokens().with_digest(&digest);
 
@@ -434,6 +437,7 @@ impl Manager {
             return Err(AdmitError::Token);
         }
 
+        // The cluster's two default tokens have no record, and so no ID.
         if is_manager || is_worker {
             let role = if is_manager { Role::Manager } else { Role::Worker };
             return Ok(JoinGrant { role, token: None, returning: None });

@@ -155,7 +155,8 @@ impl Manager {
     }
 
     /// Waits until every manager's disk is locked under the active key, or is unlocked if autolock
-    /// is off.
+    /// is off. Fails if this manager's own disk times out. Other managers that time out are only
+    /// listed in the result.
     pub async fn wait_for_disks(&self) -> Result<LockProgress, LockingError> {
         let state = self.read().await?.state;
         let version = state.lock_version();
@@ -169,7 +170,8 @@ impl Manager {
         for (id, peer_report) in self.wait_for_others(version, deadline).await {
             if !has_reached(&peer_report, version) {
                 unconfirmed.push(hostname(&state, id));
-            } else if matches!(peer_report, PeerReport::Report(report) if report.has_unlock_problem)
+            } else if let PeerReport::Report(report) = &peer_report
+                && report.has_unlock_problem
             {
                 unenrolled.push(hostname(&state, id));
             }

@@ -119,7 +119,7 @@ impl Manager {
         note: &str,
     ) -> Result<Decided, CallError> {
         let permissions = self.permissions(state, context);
-        let case = match &report.case {
+        let case_number = match &report.case {
             Some(case) if case.closed_at.is_none() || decision == Decision::Reopen => case.number,
             _ => return Err(invalid("this subject has no open case. See: coffer exposure ls")),
         };
@@ -134,10 +134,10 @@ impl Manager {
         let mut decided = Decided::default();
         let changes = match decision {
             Decision::Confirm | Decision::Accept => {
-                plan_settlement(state, case, &entries, decision, note, &mut decided.problems)
+                plan_settlement(state, case_number, &entries, decision, note, &mut decided.problems)
             }
             Decision::Reopen | Decision::Adopt | Decision::Rotate | Decision::Force => {
-                entries.iter().map(|entry| plan_change(case, entry, decision)).collect()
+                entries.iter().map(|entry| plan_change(case_number, entry, decision)).collect()
             }
         };
 
@@ -210,7 +210,8 @@ fn select<'a>(
         if !selected.iter().any(|entry| decision.selects(state, pattern, &entry.item)) {
             let status = if is_reopening { "confirmed or accepted" } else { "open" };
             return Err(invalid(format!(
-                "no {status} item matches {pattern:?}, so nothing was changed. Use its full name from the report, such as prod/shop/DB or volume:shop"
+                "no {status} item matches {pattern:?}, so nothing was changed. Use its full name \
+                 from the report, such as prod/shop/DB or volume:shop"
             )));
         }
     }

@@ -41,7 +41,8 @@ impl Manager {
         for attempt in (0_u32..).take(PREPARE_ATTEMPTS) {
             // A follower lags behind the leader, whose writes could keep taking the next version
             // number. Each retry therefore skips further ahead.
-            let put = KeyPut { flags, cas, ..self.seal_key(name, value, attempt.pow(2))? };
+            let skipped_numbers = attempt.pow(2);
+            let put = KeyPut { flags, cas, ..self.seal_key(name, value, skipped_numbers)? };
             match self.change_consul_keys(context.clone(), KeyAction::Put(Box::new(put))).await {
                 Err(CallError::Refused(refusal)) if refusal.needs_reseal() => {}
                 other => return other,

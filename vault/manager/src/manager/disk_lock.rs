@@ -47,6 +47,9 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a change of the unlock key waits for the unlock command. It is shorter than
 /// `DISK_LOCK_TIMEOUT`, so that a command that hangs does not fail the operator's request.
 const ENROLLMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long locking an unlocked disk waits for the unlock command. The disk must be locked before
+/// the new data key arrives, so this is only a fraction of that delay.
+const FIRST_ENROLLMENT_TIMEOUT: Duration = KEY_AFTER_LOCK_DELAY.checked_div(4).unwrap();
 
 /// An error from applying the unlock key to the disk.
 #[derive(Debug, thiserror::Error)]
@@ -217,10 +220,12 @@ async fn apply_autolock(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let deadline = Instant::now() + ENROLLMENT_TIMEOUT;
     match manager.open_active_unlock_key(cluster)?.map(Arc::new) {
         Some(active) if !disk_key.is_locked() => {
-            // Wait only briefly, because the disk must be locked before the new data key arrives.
             enrollment.prepare(&active);
-            let early_deadline = Instant::now() + KEY_AFTER_LOCK_DELAY / 4;
+            let early_deadline = Instant::now() + FIRST_ENROLLMENT_TIMEOUT;
             wait_for_enrollment(manager, version, early_deadline).await?;
+
+            // Unlike the other changes, locking replaces the disk key and rewrites the identity
+            // file, so a certificate renewal must not run at the same time.
             let _guard = manager.disk_lock().renewing.lock().await;
             in_background(manager, move |manager| lock(manager, &active)).await?;
             tracing::info!("autolock is on: this manager's disk is locked");
@@ -243,8 +248,8 @@ async fn apply_autolock(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     retire_old_keys(manager).await?;
 
     if disk_key.is_locked() {
-        // Let the operator's request return only once a restart is safe, but do not delay the next
-        // change of the setting.
+        // Give the unlock command time to store its copy of the key, so that a restart is safe by
+        // the time the operator's request returns. Stop waiting if the setting changes again.
         let mut views = manager.consensus().views();
         tokio::select! {
             biased;

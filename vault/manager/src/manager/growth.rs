@@ -102,25 +102,27 @@ impl Manager {
         let index = state.index();
 
         // Purge only within one team: the one that is over its share, or else the one written to.
-        let name = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
+        let name_in_team = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
             let mut needs = state.required_permissions(action, now).into_iter();
             Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
         });
-        let ids = name.map_or_default(|name| state.plan_purge(&name, error));
+        let ids = name_in_team.map_or_default(|name| state.plan_purge(&name, error));
         if ids.is_empty() {
             return Err(error.into());
         }
 
+        // The purge records whose write it made room for.
         let permissions = state.permissions(actor, now);
         let writer = permissions.names().next().and_then(|name| IdentityName::parse(name).ok());
         drop(state);
 
-        for ids in ids.chunks(TRASH_BATCH_MAX) {
+        for batch in ids.chunks(TRASH_BATCH_MAX) {
             let step = TrashStep::MakeRoom(writer.clone());
-            let change = TrashChange { ids: ids.to_vec(), seen: index, step };
+            let change = TrashChange { ids: batch.to_vec(), seen: index, step };
             let action = Action::Secret(SecretAction::Trash(change));
             let command = Command { at: stamp, era, request: None, actor: None, action };
-            // A refusal means that a concurrent change purged these secrets, so it is ignored.
+            // Ignore the outcome, because a refusal only means that a concurrent change has purged
+            // these secrets.
             self.consensus.propose(command).await?;
         }
 
@@ -144,12 +146,13 @@ impl Manager {
         // Count first and check afterward, so that concurrent changes cannot miss each other.
         let prefixes = state.charged_prefixes(&state.permissions(actor, now), action, now);
         let (reservation, in_flight) = self.in_flight.count(growth, &prefixes);
+        // The key `None` holds the total over all prefixes.
         let total = in_flight.get(&None).copied().unwrap_or_default();
 
-        // The rounds of root's schedules may use root's reserve.
+        // A rotation that root scheduled may use root's reserve. Its schedule has no author.
         let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
-        let is_roots_round = state.round_of(action).is_some_and(|(_, author)| author.is_none());
-        let payer = if is_roots_round { Some(&root) } else { actor };
+        let is_root_scheduled = state.round_of(action).is_some_and(|(_, author)| author.is_none());
+        let payer = if is_root_scheduled { Some(&root) } else { actor };
         let checked = state.check_capacity(payer, growth, total, self.memory_budget);
         checked.map_err(|error| Shortage { error, prefix: None })?;
 

@@ -147,9 +147,9 @@ impl Manager {
 
         // A report that is not due yet may still be picked up by another caller's batch.
         if let Some(due_at) = due_at
-            && let Ok(outcome) = timeout_at(due_at, &mut outcome).await
+            && let Ok(result) = timeout_at(due_at, &mut outcome).await
         {
-            return Ok(outcome.is_ok());
+            return Ok(result.is_ok());
         }
 
         // Whichever caller holds the writer lock stores a batch for all. Repeat until this report
@@ -158,7 +158,7 @@ impl Manager {
             let mut writer = tokio::select! {
                 // Check the outcome first, so that no batch is written for a stored report.
                 biased;
-                outcome = &mut outcome => return Ok(outcome.is_ok()),
+                result = &mut outcome => return Ok(result.is_ok()),
                 writer = queue.writer.lock() => writer,
             };
 
@@ -166,7 +166,7 @@ impl Manager {
             if !queue.is_full() {
                 wait_for_turn(&mut writer).await;
             }
-            // Only the reports that stale programs have caught up have a due time.
+            // A due time marks a catch-up report, which says that programs are no longer stale.
             if due_at.is_some() {
                 queue.catch_up.lock().count_batch(Instant::now());
             }

@@ -170,8 +170,8 @@ impl Root {
     ) -> Result<Self, ClusterInitError> {
         let id = membership.cluster;
         let random = entropy::source();
-        let document = KeyDocument::generate(&random)?;
-        let key = SigningKey::parse(document.expose(), &random)?;
+        let root_key = KeyDocument::generate(&random)?;
+        let signing_key = SigningKey::parse(root_key.expose(), &random)?;
         let plan = RootPlan {
             cluster: id.as_str(),
             generation: 1,
@@ -184,16 +184,16 @@ impl Root {
             let value = Plaintext::new(value.to_vec());
             seal(keyring.newest(), &Cluster::seal_context(id, kind), entropy::random(), &value)
         };
-        let token = |kind| seal_value(kind, TokenSecret::new(entropy::random()).expose());
+        let new_token = |kind| seal_value(kind, TokenSecret::new(entropy::random()).expose());
 
         let fingerprint_key = Zeroizing::new(entropy::random::<32>());
         let cluster = Cluster {
             id,
             meta: placeholder_meta(),
-            root_certificate: issue_root(&plan, &key)?,
-            root_key: Some(seal_value(Kind::RootKey, document.expose())),
-            worker_token: token(Kind::WorkerToken),
-            manager_token: token(Kind::ManagerToken),
+            root_certificate: issue_root(&plan, &signing_key)?,
+            root_key: Some(seal_value(Kind::RootKey, root_key.expose())),
+            worker_token: new_token(Kind::WorkerToken),
+            manager_token: new_token(Kind::ManagerToken),
             fingerprint_key: seal_value(Kind::FingerprintKey, &*fingerprint_key),
             level: Level::FIRST,
             level_version: String::new(),
@@ -213,7 +213,7 @@ impl Root {
             audit: coffer_core::audit::Heads::default(),
             settings: Settings::default(),
         };
-        Ok(Self { cluster, key: document })
+        Ok(Self { cluster, key: root_key })
     }
 }
 

@@ -87,11 +87,11 @@ impl Manager {
         }
 
         let view = self.read().await?;
-        let node = view.state.find_node_or_dormant(reference).map_err(CallError::from)?;
+        let id = view.state.find_node_or_dormant(reference).map_err(CallError::from)?;
         // A node that is dormant after a restore has no current record, and returns as a worker.
-        let role = view.state.node(node).map_or(Role::Worker, |node| node.role);
+        let role = view.state.node(id).map_or(Role::Worker, |node| node.role);
         let until_secs = self.now().secs().saturating_add(ttl_secs);
-        self.act_for(context, Action::Node(NodeAction::Reenroll(node, until_secs))).await?;
+        self.act_for(context, Action::Node(NodeAction::Reenroll(id, until_secs))).await?;
 
         let token = match role {
             // A manager's identity lives on its disk. Without the disk it has to join as a new
@@ -100,13 +100,14 @@ impl Manager {
             Role::Worker => {
                 let ttl_secs = Some(ttl_secs);
                 let uses_max = Some(1);
-                let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(node) };
+                let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(id) };
+                // The caller was authorized above, so the cluster creates the token itself.
                 let (_, token) = self.create_token(RequestContext::default(), options).await?;
                 Some(token)
             }
         };
 
-        Ok(Reenrollment { node, until_secs, token })
+        Ok(Reenrollment { node: id, until_secs, token })
     }
 
     /// Revokes a join token.
