@@ -5,6 +5,10 @@ use coffer_core::node::election::{ElectionTimeout, HEARTBEAT_MS};
 use coffer_os::simulation::simulation;
 use openraft::{Config, SnapshotPolicy};
 
+/// How long a follower has to respond to a snapshot. The transport measures this from the last
+/// chunk that it sent.
+const INSTALL_SNAPSHOT_TIMEOUT_MS: u64 = 120_000;
+
 /// Returns the setting that a configuration was derived from.
 pub(super) fn election_timeout(config: &Config) -> ElectionTimeout {
     ElectionTimeout::from_millis(config.election_timeout_max - HEARTBEAT_MS)
@@ -25,20 +29,22 @@ pub(super) fn config(cluster: &ClusterId, timeout: ElectionTimeout) -> Result<Co
         // two after the lease has expired. By default, that is 1.6 to 2.2 s after the last contact.
         election_timeout_min: campaign_delay_ms_min,
         election_timeout_max: lease_ms,
-        // The transport measures this timeout from the last chunk that it sent.
-        install_snapshot_timeout: 120_000,
+        install_snapshot_timeout: INSTALL_SNAPSHOT_TIMEOUT_MS,
         enable_pre_vote: Some(true),
         // A restarted leader waits for a normal election. Otherwise it would campaign at once
         // without a pre-vote, and its higher term could depose the leader that replaced it.
         enable_leader_restore: Some(false),
         // Without this, a leader that has lost its quorum still looks alive to any manager it can
-        // reach. It stays silent until even the slowest follower has had time to campaign.
+        // reach. It stays silent until even the slowest follower has had time to campaign, which
+        // takes one lease and then a delay of up to another lease. The rest is a margin.
         quorum_loss_probe_interval: Some(2 * lease_ms + campaign_delay_ms_min),
         // Let a follower whose disk was replaced by an older copy catch up instead of staying
         // behind. This is disabled in the simulation, where disks are never replaced and a shorter
         // log means that flushed data was lost.
         allow_log_reversion: Some(simulation().is_none()),
+        // The log store also limits each batch by its size in bytes.
         max_payload_entries: 4_096,
+        // `housekeeping` triggers snapshots by the size of the log, not by its number of entries.
         snapshot_policy: SnapshotPolicy::Never,
         // Disable Raft's automatic purge, which keeps the last 1,000 entries before each snapshot.
         // `housekeeping` keeps entries by size instead.

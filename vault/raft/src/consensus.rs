@@ -185,6 +185,7 @@ impl Consensus {
             options.on_fault,
             machine.applied_index(),
         )?;
+        // A snapshot that was written outside Raft, such as by a restore, comes without a vote.
         if let Some(applied) = &views.borrow().applied {
             log.set_vote_if_missing(applied);
         }
@@ -363,6 +364,7 @@ impl Consensus {
     }
 
     /// Tries once to commit a command: locally if this is the leader, or else by forwarding.
+    /// Returns the command's log index and its outcome.
     async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), AttemptError> {
         if members::has_lost_quorum(&self.raft) {
             // A command accepted now could be applied long after the caller has given up.
@@ -372,18 +374,20 @@ impl Consensus {
         // The batcher consumes the command, so keep a handle in case this is not the leader.
         let forwardable = self.may_forward(&command).then(|| Arc::clone(&command));
         let result = self.batcher.write(Proposal(command)).await;
-        let leader = match result.map_err(|_: RaftStopped| AttemptError::Stopped)? {
+        let redirect = match result.map_err(|_: RaftStopped| AttemptError::Stopped)? {
             Ok(response) => {
                 let outcome = response.data.0.expect("a command has an outcome");
                 return Ok((response.log_id.index(), outcome));
             }
-            Err(ClientWriteError::ForwardToLeader(leader)) => leader,
+            Err(ClientWriteError::ForwardToLeader(redirect)) => redirect,
             Err(_) => return Err(AttemptError::Unknown),
         };
 
-        let joining_leader = || members::leader_while_joining(&self.raft, &self.peers.dialer);
-        let Some((id, member)) = leader.leader_id.zip(leader.leader_node).or_else(joining_leader)
-        else {
+        // Raft cannot name the leader to a new manager whose log has not caught up yet.
+        let named_leader = redirect.leader_id.zip(redirect.leader_node);
+        let leader =
+            named_leader.or_else(|| members::leader_while_joining(&self.raft, &self.peers.dialer));
+        let Some((leader_id, member)) = leader else {
             // Leadership may have been lost after the command was appended to the log.
             return Err(AttemptError::Unknown);
         };
@@ -391,8 +395,8 @@ impl Consensus {
 
         // Box the RPC future. Otherwise it would add kilobytes to every proposal, even on the
         // leader.
-        let call = self.peers.propose(id, &member, &command);
-        match Box::pin(leadership::unless_replaced(&self.raft, id, call)).await {
+        let call = self.peers.propose(leader_id, &member, &command);
+        match Box::pin(leadership::unless_replaced(&self.raft, leader_id, call)).await {
             Some(Ok(applied)) => Ok(applied),
             Some(Err(ForwardError::NotAccepted)) => Err(AttemptError::NotAccepted),
             Some(Err(ForwardError::Unknown)) | None => Err(AttemptError::Unknown),

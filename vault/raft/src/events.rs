@@ -119,6 +119,7 @@ impl Events {
     }
 
     /// Returns up to `limit` events after `cursor`, in order, and the position to resume from.
+    /// Fails if events after `cursor` may have been evicted.
     pub fn since(
         &self,
         cursor: EventCursor,
@@ -129,25 +130,27 @@ impl Events {
             return Err(EventsGone { evicted_index: ring.evicted_index });
         }
 
-        // One log index can have many events. The cursor counts those delivered from the next one.
+        // Skip the events up to the cursor's index, and those of the next index that were already
+        // delivered.
         let position_after = |index| ring.events.partition_point(|event| event.index <= index);
         let start =
             position_after(cursor.index).saturating_add(cursor.delivered).min(ring.events.len());
         let events: Vec<_> = ring.events.range(start..).take(limit).cloned().collect();
         let end = start.saturating_add(events.len());
-        let Some(last) = events.last().map(|event| event.index) else {
+        let Some(last_index) = events.last().map(|event| event.index) else {
             return Ok((events, cursor));
         };
 
-        // If the limit cut off some events of the last index, resume in the middle of that index.
-        let is_split = ring.events.get(end).is_some_and(|next| next.index == last);
-        let next = if is_split {
-            let index = last.saturating_sub(1);
+        // If the limit cut off some events of the last index, resume in the middle of that index:
+        // the cursor names the index before it, and counts the events delivered since.
+        let is_split = ring.events.get(end).is_some_and(|event| event.index == last_index);
+        let next_cursor = if is_split {
+            let index = last_index.saturating_sub(1);
             EventCursor { index, delivered: end.saturating_sub(position_after(index)) }
         } else {
-            EventCursor::after(last)
+            EventCursor::after(last_index)
         };
-        Ok((events, next))
+        Ok((events, next_cursor))
     }
 }
 

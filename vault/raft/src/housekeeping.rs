@@ -102,7 +102,7 @@ fn exit_if_failed(fatal: &Fatal<Types>) {
     }
 }
 
-/// Triggers snapshots and purges until Raft stops.
+/// Triggers snapshots and purges, and tracks the followers' progress, until Raft stops.
 pub(super) async fn run_housekeeping(
     raft: Raft<Types, Machine>,
     peers: Peers,
@@ -110,12 +110,13 @@ pub(super) async fn run_housekeeping(
 ) {
     let log = &peers.log;
     let mut next_verification = Instant::now();
-    let mut requested_purge = 0;
+    let mut last_purge_index = 0;
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
         ticks.tick().await;
+        // Keep the stored commit index current even when no new entry carries it to disk.
         log.write_committed().await;
 
         let appended_bytes = log.appended_bytes();
@@ -139,7 +140,7 @@ pub(super) async fn run_housekeeping(
             schedule.is_due = false;
         }
 
-        if let Err(fatal) = purge_log(&raft, log, schedule.is_long, &mut requested_purge).await {
+        if let Err(fatal) = purge_log(&raft, log, schedule.is_long, &mut last_purge_index).await {
             return exit_if_failed(&fatal);
         }
     }

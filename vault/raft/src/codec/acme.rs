@@ -25,7 +25,7 @@ use super::{CodecError, access, required};
 pub(super) fn encode_action(action: &AcmeAction) -> stored::AcmeAction {
     let action = match action {
         AcmeAction::CreateKey { key, secret, salt } => Stored::CreateKey(stored::NewAcmeKey {
-            key: Some(encode_key(key, &[])),
+            key: Some(encode_key(key)),
             secret: Some(encode_sealed(secret)),
             salt: salt.to_string(),
         }),
@@ -73,6 +73,8 @@ pub(super) fn decode_action(action: stored::AcmeAction) -> Result<AcmeAction, Co
     })
 }
 
+/// Encodes a change that an ACME client requested. Some steps reuse the message of a snapshot's
+/// account or order, and fill in only the fields that they set.
 fn encode_step(step: &ClientStep) -> Step {
     match step {
         ClientStep::Register { external_key, key, contacts } => {
@@ -131,9 +133,10 @@ fn decode_step(step: Step) -> Result<ClientStep, CodecError> {
 /// Returns the snapshot records. Each object follows the one whose quota it counts against.
 pub(super) fn snapshot_parts(acme: &Acme) -> impl Iterator<Item = stored::AcmePart> {
     let salt = acme.salt.iter().map(|salt| Part::Salt(salt.to_string()));
-    let keys = acme.keys_after(None).map(|key| match acme.spent.get(&key.id) {
-        Some(spent) => Part::Key(encode_key(key, &spent.0)),
-        None => Part::Key(encode_key(key, &[])),
+    let keys = acme.keys_after(None).map(|key| {
+        let nonces = acme.spent.get(&key.id).into_iter().flat_map(|spent| spent.0.iter());
+        let spent = nonces.copied().map(encode_nonce).collect();
+        Part::Key(stored::AcmeKey { spent, ..encode_key(key) })
     });
 
     let accounts = acme.accounts().map(|account| {
@@ -165,6 +168,7 @@ pub(super) fn restore(part: stored::AcmePart, acme: &mut Acme) -> Result<(), Cod
     match part.part.ok_or(CodecError::UnknownAction)? {
         Part::Salt(salt) => acme.salt = Some(ObjectId::parse(&salt)?),
         Part::Key(key) => {
+            // The state keeps a key's spent nonces apart from the key.
             if !key.spent.is_empty() {
                 let spent = SpentNonces(key.spent.iter().copied().map(decode_nonce).collect());
                 acme.spent.insert(ObjectId::parse(&key.id)?, Arc::new(spent));
@@ -195,8 +199,8 @@ pub(super) fn restore(part: stored::AcmePart, acme: &mut Acme) -> Result<(), Cod
     Ok(())
 }
 
-/// Encodes an external key. Only a snapshot includes the nonces that were spent with it.
-fn encode_key(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
+/// Encodes an external key without its spent nonces, which only `snapshot_parts` adds.
+fn encode_key(key: &ExternalKey) -> stored::AcmeKey {
     let ExternalKey { id, spec, creator, uses, expiry_secs, origin, block } = key;
     stored::AcmeKey {
         id: id.to_string(),
@@ -215,13 +219,20 @@ fn encode_key(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
         is_restored: *block == Some(KeyBlock::Restored),
         uses: *uses,
         expiry_secs: *expiry_secs,
-        spent: spent.iter().copied().map(encode_nonce).collect(),
+        spent: Vec::new(),
     }
 }
 
+/// Decodes an external key. Its spent nonces are left to `restore`.
 fn decode_key(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
     let creator_name = key.creator.as_deref().map(access::decode_identity_name).transpose()?;
     let creator_id = key.creator_id.as_deref().map(ObjectId::parse).transpose()?;
+    let block = match (key.is_revoked, key.is_restored) {
+        (true, _) => Some(KeyBlock::Revoked),
+        (false, true) => Some(KeyBlock::Restored),
+        (false, false) => None,
+    };
+
     Ok(ExternalKey {
         id: ObjectId::parse(&key.id)?,
         spec: KeySpec {
@@ -241,11 +252,7 @@ fn decode_key(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
             authors: access::decode_identity_names(&key.authors)?,
             team: key.team.as_deref().map(access::decode_names).transpose()?,
         },
-        block: if key.is_revoked {
-            Some(KeyBlock::Revoked)
-        } else {
-            key.is_restored.then_some(KeyBlock::Restored)
-        },
+        block,
         uses: key.uses,
         expiry_secs: key.expiry_secs,
     })

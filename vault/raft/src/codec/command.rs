@@ -142,9 +142,11 @@ fn encode_secret_action(action: &SecretAction) -> Stored {
             class: encode_class(*class),
             versions: versions.iter().map(encode_new_version).collect(),
         }),
-        SecretAction::Activate(class, targets, canary) => encode_activate(*class, targets, *canary),
-        SecretAction::Rollback(class, ids, to) => {
-            Stored::Rollback(encode_rollback(*class, ids, to))
+        SecretAction::Activate(class, targets, canary_tasks) => {
+            encode_activate(*class, targets, *canary_tasks)
+        }
+        SecretAction::Rollback(class, ids, versions) => {
+            Stored::Rollback(encode_rollback(*class, ids, versions))
         }
         SecretAction::Rotation(action) => Stored::Rotation(rotation::encode_action(action)),
         SecretAction::Consul(action) => Stored::ConsulKey(consul_kv::encode_action(action)),
@@ -214,7 +216,7 @@ fn encode_service_action(action: &ServiceAction) -> Stored {
 fn encode_node_action(action: &NodeAction) -> Stored {
     match action {
         NodeAction::Admit(node) => Stored::AdmitNode(encode_node(node)),
-        NodeAction::Renew(id, issued, proven) => node::encode_renewal(*id, issued, *proven),
+        NodeAction::Renew(id, issued, pin) => node::encode_renewal(*id, issued, *pin),
         NodeAction::RetireOldKeys(id, pin) => Stored::RetireOldKeys(node::encode_proven(*id, *pin)),
         NodeAction::DescribeManager(id, description) => {
             Stored::DescribeManager(node::encode_manager_description(*id, description))
@@ -226,8 +228,8 @@ fn encode_node_action(action: &NodeAction) -> Stored {
         NodeAction::Reenroll(id, until_secs) => {
             Stored::Reenroll(stored::Reenroll { id: id.to_string(), until_secs: *until_secs })
         }
-        NodeAction::ChangeRaftPeer(id, raft_id, step) => {
-            Stored::ChangeRaftPeer(raft_peer::encode_change(*id, *raft_id, *step))
+        NodeAction::ChangeRaftPeer(id, raft_id, change) => {
+            Stored::ChangeRaftPeer(raft_peer::encode_change(*id, *raft_id, *change))
         }
         NodeAction::Update(update) => Stored::UpdateNode(node::encode_update(update)),
         NodeAction::Confirm(id, attributes) => {
@@ -282,6 +284,8 @@ fn encode_cluster_action(action: &ClusterAction) -> Stored {
             Stored::Tick(stored::Tick { lead_ns: *lead_ns, compares_states: *compares_states })
         }
         ClusterAction::Time(TimeChange::SetBack(to)) => Stored::SetTimeBack(to.nanos()),
+
+        // For the actions that carry no data, only the variant matters. The boolean is ignored.
         ClusterAction::Time(TimeChange::EndHold) => Stored::EndHold(true),
         ClusterAction::Restore(RestoreChange::ConfirmNodes) => Stored::ConfirmRestoredNodes(true),
         ClusterAction::Restore(RestoreChange::AcceptVersions) => {
@@ -374,6 +378,8 @@ pub(crate) fn from_stored(
     })
 }
 
+/// Decodes an action. `supported` is the highest feature level that this build can apply, so an
+/// action that raises the cluster above it is an error.
 fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError> {
     Ok(match action {
         // Secrets and configs
@@ -419,21 +425,19 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::ChangeTasks(changes) => {
             Action::Service(ServiceAction::ChangeTasks(decode_all(changes.changes, decode_change)?))
         }
-        Stored::ReportTasks(reports) => {
-            let node = NodeId::parse(&reports.node)?;
-            Action::Service(ServiceAction::ReportTasks(
-                node,
-                decode_all(reports.reports, decode_report)?,
-            ))
+        Stored::ReportTasks(batch) => {
+            let node = NodeId::parse(&batch.node)?;
+            let reports = decode_all(batch.reports, decode_report)?;
+            Action::Service(ServiceAction::ReportTasks(node, reports))
         }
         Stored::Registration(action) => registration::decode_action(action)?,
         Stored::EvictVolume(stored::Eviction { volume, node }) => {
             Action::Service(ServiceAction::Evict(ServiceId::parse(&volume)?, NodeId::parse(&node)?))
         }
-        Stored::ReportHolders(batch) => Action::Service(ServiceAction::ReportHolders(decode_all(
-            batch.reports,
-            delivery::decode_node_report,
-        )?)),
+        Stored::ReportHolders(batch) => {
+            let reports = decode_all(batch.reports, delivery::decode_node_report)?;
+            Action::Service(ServiceAction::ReportHolders(reports))
+        }
         Stored::LeaveStopped(stored::StoppedHolder { volume, name }) => {
             Action::Service(ServiceAction::LeaveStopped(ServiceId::parse(&volume)?, name))
         }
@@ -483,10 +487,9 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
 
         // The cluster
         Stored::CreateCluster(initial) => {
-            Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
-                cluster: decode_cluster(required("cluster", initial.cluster)?)?,
-                node: decode_node(required("node", initial.node)?)?,
-            })))
+            let cluster = decode_cluster(required("cluster", initial.cluster)?)?;
+            let node = decode_node(required("node", initial.node)?)?;
+            Action::Cluster(ClusterAction::Create(Box::new(CreateCluster { cluster, node })))
         }
         Stored::RaiseLevel(raise) => {
             let level = decode_level(raise.level, &raise.version, supported)?;

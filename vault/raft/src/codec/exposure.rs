@@ -18,6 +18,9 @@ use super::access::{decode_identity_name as decode_name, decode_names};
 use super::command::decode_all;
 use super::{CodecError, required};
 
+/// The case number stored with an action that is not about an existing case. Cases start at 1.
+const NO_CASE: u64 = 0;
+
 /// Returns the history of access and the cases as parts of a snapshot.
 pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored::ExposurePart> {
     // Each case is followed by its items, which do not name it.
@@ -60,8 +63,8 @@ fn history_parts(exposure: &Exposure) -> impl Iterator<Item = Part> {
         exact.map(Part::ExactLink).chain(merged.map(Part::MergedLink))
     });
 
-    let sightings = sightings.past.iter().map(|(fingerprint, sightings)| {
-        let sightings = sightings.iter().map(|sighting| encode_sighting(sighting)).collect();
+    let past = sightings.past.iter().map(|(fingerprint, history)| {
+        let sightings = history.iter().map(|sighting| encode_sighting(sighting)).collect();
         Part::Sightings(stored::Sightings { fingerprint: fingerprint.0, sightings })
     });
 
@@ -88,7 +91,7 @@ fn history_parts(exposure: &Exposure) -> impl Iterator<Item = Part> {
         Part::ReplacedKey(stored::ReplacedKey { key: key.to_string(), at: at.nanos() })
     });
 
-    open.chain(ledgers).chain(sightings).chain(nodes).chain(gap).chain(keys).chain(joins)
+    open.chain(ledgers).chain(past).chain(nodes).chain(gap).chain(keys).chain(joins)
 }
 
 /// Adds one part of a snapshot to `exposure`.
@@ -98,13 +101,15 @@ pub(super) fn restore(
 ) -> Result<(), CodecError> {
     let links = &mut exposure.links;
     match required("part", part.part)? {
+        // An open or merged link has exactly one span. An exact link has a list of them.
         Part::OpenLink(link) => {
             let (link, mut spans) = decode_link(link)?;
             links.open.insert(link, required("span", spans.pop())?);
         }
         Part::ExactLink(link) => {
             let ledger = links.ledgers.entry(decode_names(&link.team)?).or_default();
-            ledger.exact.extend([decode_link(link)?]);
+            let (link, spans) = decode_link(link)?;
+            ledger.exact.insert(link, spans);
         }
         Part::MergedLink(link) => {
             let ledger = links.ledgers.entry(decode_names(&link.team)?).or_default();
@@ -144,9 +149,9 @@ pub(super) fn restore(
             }
         }
         Part::LastCase(number) => exposure.last_case = number,
-        Part::Freeze(freeze) => {
-            let decoded = decode_freeze(&freeze)?;
-            exposure.frozen.insert(ServiceId::parse(&freeze.service)?, Arc::new(decoded));
+        Part::Freeze(record) => {
+            let freeze = decode_freeze(&record)?;
+            exposure.frozen.insert(ServiceId::parse(&record.service)?, Arc::new(freeze));
         }
     }
     Ok(())
@@ -154,16 +159,15 @@ pub(super) fn restore(
 
 pub(super) fn encode_action(action: &CaseAction) -> stored::CaseAction {
     use case_action::Action;
-    // Cases are numbered from 1. An action that is not about an existing case stores 0.
     let (case, action) = match action.clone() {
         CaseAction::Open { subject, since, note } => {
             let subject = Some(encode_subject(&subject));
-            (0, Action::Open(stored::OpenCase { subject, since: since.nanos(), note }))
+            (NO_CASE, Action::Open(stored::OpenCase { subject, since: since.nanos(), note }))
         }
-        CaseAction::Record(case, items) => (
-            case,
-            Action::Record(stored::CaseItems { items: items.iter().map(encode_item).collect() }),
-        ),
+        CaseAction::Record(case, items) => {
+            let items = items.iter().map(encode_item).collect();
+            (case, Action::Record(stored::CaseItems { items }))
+        }
         CaseAction::Settle { case, keys, is_accepted, note } => {
             (case, Action::Settle(stored::SettleItems { keys, is_accepted, note }))
         }
@@ -174,7 +178,7 @@ pub(super) fn encode_action(action: &CaseAction) -> stored::CaseAction {
         CaseAction::Reopen(case, key) => (case, Action::Reopen(key)),
         CaseAction::Close(case) => (case, Action::Close(Blank {})),
         CaseAction::Remove(case) => (case, Action::Remove(Blank {})),
-        CaseAction::AcceptGap(note) => (0, Action::AcceptGap(note)),
+        CaseAction::AcceptGap(note) => (NO_CASE, Action::AcceptGap(note)),
     };
     stored::CaseAction { case, action: Some(action) }
 }
@@ -226,6 +230,7 @@ pub(super) fn decode_fingerprints(
 
 /// Encodes a link and the spans of time in which it existed. `team` is empty for an open link.
 fn encode_link(team: &str, (from, target): &Link, spans: &[Span]) -> stored::Link {
+    // `detail` holds the role for a link to names, and the version for a link to a secret.
     let (target, detail) = match target {
         Target::Gift(holder, gift) => {
             // A gift is stored as a link to what was given, with the holder added.
@@ -242,13 +247,13 @@ fn encode_link(team: &str, (from, target): &Link, spans: &[Span]) -> stored::Lin
         Target::Through(party) => (link::Target::Through(encode_party(party)), None),
         Target::Created(party) => (link::Target::Created(encode_party(party)), None),
     };
-    let spans = spans.iter().copied().map(encode_span).collect();
+
     stored::Link {
         team: team.to_owned(),
         from: Some(encode_party(from)),
         target: Some(target),
         detail,
-        spans,
+        spans: spans.iter().copied().map(encode_span).collect(),
         gift_holder: None,
     }
 }
@@ -440,6 +445,7 @@ fn decode_item(item: stored::CaseItem) -> Result<Item, CodecError> {
         let (kind, name) = required("mention", mention.split_once(' '))?;
         Ok((required("kind", Kind::parse(kind).ok())?, name.to_owned()))
     })?;
+
     Ok(Item {
         key: item.key.into(),
         kind: required("kind", ItemKind::parse(&item.kind).ok())?,

@@ -23,6 +23,7 @@ use super::rotation::{decode_rotation, encode_rotation};
 use super::{CodecError, required};
 
 pub(super) fn encode_action(action: &KvAction) -> stored::KvAction {
+    // The key is stored once, next to the action. Actions on mounts have no key.
     let key = match action {
         KvAction::Put(put) => Some(&put.key),
         KvAction::Mark(key, ..) | KvAction::Configure(key, ..) | KvAction::Remove(key) => Some(key),
@@ -54,6 +55,7 @@ pub(super) fn encode_action(action: &KvAction) -> stored::KvAction {
             rules: Some(encode_change(*rules)),
             labels: labels.as_ref().map(encode_labels),
         }),
+        // Only the variant matters here. Decoding ignores the boolean.
         KvAction::Remove(_) => Stored::Remove(true),
         KvAction::ConfigureMount(change) => Stored::ConfigureMount(stored::KvMountChange {
             name: change.name.as_str().to_owned(),
@@ -71,7 +73,7 @@ pub(super) fn encode_action(action: &KvAction) -> stored::KvAction {
 }
 
 pub(super) fn decode_action(action: stored::KvAction) -> Result<KvAction, CodecError> {
-    // Actions on mounts have no key.
+    // Actions on mounts have no key, so it is decoded only in the arms that require one.
     let key = action.key;
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::Put(stored::KvPut { number, sealed, fields, fingerprints, cas, origin }) => {
@@ -82,14 +84,8 @@ pub(super) fn decode_action(action: stored::KvAction) -> Result<KvAction, CodecE
             });
             let sealed = decode_sealed(sealed)?;
             let form = decode_form(fields, &fingerprints)?;
-            KvAction::Put(Box::new(Put {
-                key: decode_key(key)?,
-                number,
-                sealed,
-                form,
-                cas,
-                origin,
-            }))
+            let key = decode_key(key)?;
+            KvAction::Put(Box::new(Put { key, number, sealed, form, cas, origin }))
         }
         Stored::Delete(versions) => {
             KvAction::Mark(decode_key(key)?, Mark::Delete, versions.numbers)

@@ -166,7 +166,6 @@ pub(super) fn encode_node(node: &Node) -> stored::Node {
 }
 
 pub(super) fn decode_node(node: stored::Node) -> Result<Node, CodecError> {
-    let pins = node.pins.iter().map(|pin| decode_pin(pin));
     let token = non_empty(&node.token).map(TokenId::parse).transpose()?;
     Ok(Node {
         id: NodeId::parse(&node.id)?,
@@ -178,9 +177,10 @@ pub(super) fn decode_node(node: stored::Node) -> Result<Node, CodecError> {
         engine_version: node.engine_version,
         labels: Labels::parse(node.labels)?,
         status: decode_status(node.status)?,
+        // Raft IDs start at 1, so 0 stands for none.
         raft_id: (node.raft_id != 0).then_some(node.raft_id),
         raft_peer: raft_peer::decode_raft_peer(node.raft_peer)?,
-        pins: pins.collect::<Result<_, _>>()?,
+        pins: node.pins.iter().map(|pin| decode_pin(pin)).collect::<Result<_, _>>()?,
         certificate: node.certificate,
         certificate_expiry_secs: node.certificate_expiry_secs,
         level: decode_advertised_level(node.level),

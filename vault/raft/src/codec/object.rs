@@ -135,8 +135,9 @@ fn last_restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
         })
     });
 
-    // The epoch is 0 if the cluster has never been restored.
-    (epoch > 0).then_some(head).into_iter().chain(nodes).chain(removals)
+    // The head must come first, because restoring it resets the nodes and the removed paths.
+    let was_restored = epoch > 0;
+    was_restored.then_some(head).into_iter().chain(nodes).chain(removals)
 }
 
 /// Decodes one snapshot record.
@@ -145,9 +146,11 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<Record, CodecError> {
     record.record.ok_or(CodecError::UnknownAction)
 }
 
-/// Builds the first record of a snapshot of `state`.
+/// Builds the first record of a snapshot of `state`. The caller fills in the fields that belong to
+/// Raft, such as the membership.
 pub(crate) fn snapshot_start_record(state: &State) -> stored::SnapshotStart {
     let pending_actions = state.pending_actions();
+    let (_, key_digest) = state.key_in_use();
     let TimeHistory { era, is_ahead, hold, .. } = *state.time_history();
     stored::SnapshotStart {
         clock: state.clock().nanos(),
@@ -160,8 +163,8 @@ pub(crate) fn snapshot_start_record(state: &State) -> stored::SnapshotStart {
         requested_epoch: state.requested_epoch().0,
         oldest_epoch: state.oldest_epoch().0,
         key_deletion_index: state.key_deletion_index(),
-        key_digest: encode_digest(state.key_in_use().1),
-        // Each pending action is a log index, or 0 if it is not pending.
+        key_digest: encode_digest(key_digest),
+        // An action that is not pending is stored as 0.
         key_after_loss: pending_actions.key_after_loss.unwrap_or(0),
         key_after_lock: pending_actions.key_after_lock.unwrap_or(0),
         manager_token: pending_actions.manager_token.unwrap_or(0),
@@ -180,12 +183,14 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.removed_node(NodeId::parse(&node.id)?, node.expiry_secs);
         }
         Record::Restore(stored::Restore { epoch, index, at, is_confirmed, is_accepted }) => {
+            // The nodes and the removed paths follow as records of their own.
             let at = Timestamp::from_nanos(at);
             *state.last_restore() =
                 Restore { epoch, index, at, is_confirmed, is_accepted, ..Restore::default() };
         }
         Record::RestoredNode(stored::RestoredNode { node, claims }) => {
-            let node = Box::new(decode_node(node.ok_or(CodecError::Range { field: "node" })?)?);
+            let node = node.ok_or(CodecError::Range { field: "node" })?;
+            let node = Box::new(decode_node(node)?);
             state.last_restore().nodes.insert(node.id, RestoredNode { node, claims });
         }
         Record::RemovedPaths(stored::RemovedPaths { volume, paths }) => {
@@ -196,8 +201,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             let record = IssuedRecord::decode(&issued.record);
             state.add_issued_certificate(record.ok_or(CodecError::Range { field: "issued" })?);
         }
-        Record::Revoked(revoked) => {
-            let stored::Revoked { serial, at_secs, expiry_secs } = revoked;
+        Record::Revoked(stored::Revoked { serial, at_secs, expiry_secs }) => {
             state.add_revocation(serial, Revoked { at_secs, expiry_secs });
         }
         Record::Value(value) => {
@@ -205,7 +209,8 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.add_object(class, decode_versioned(value)?);
         }
         Record::DeletedSecret(deleted) => state.add_deleted_secret(trash::decode_deleted(deleted)?),
-        // In 0.10, a driver's values were stored as versions, so the secret is complete without it.
+        // Coffer 0.10 wrote this record. It also stored a driver's values as versions, so the
+        // secret is complete without it.
         Record::Driver(_) => {}
         Record::CanaryOutcome(outcome) => {
             let (id, outcome) = delivery::decode_canary(outcome)?;
@@ -255,6 +260,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             earlier_expiries: std::iter::empty::<Timestamp>().collect(),
         }),
         Record::ExpiryBeforeGap(until) => {
+            // An expiry belongs to the gap whose record precedes it.
             let gap = state.time_history().gaps.last_mut();
             let gap = gap.ok_or(CodecError::Missing { field: "gap" })?;
             gap.earlier_expiries.insert(Timestamp::from_nanos(until));
@@ -283,8 +289,8 @@ fn restore_start(
     state.catalog_index(start.catalog_index);
     state.key_deletion_index(start.key_deletion_index);
 
-    // Each pending action is a log index, or 0 if it is not pending.
-    let non_zero = |index: u64| Some(index).filter(|index| *index != 0);
+    // An action that is not pending is stored as 0.
+    let non_zero = |value: u64| (value != 0).then_some(value);
     let pending_actions = PendingActions {
         key_after_loss: non_zero(start.key_after_loss),
         key_after_lock: non_zero(start.key_after_lock),
@@ -322,6 +328,7 @@ pub(super) fn decode_cluster(cluster: stored::Cluster) -> Result<Cluster, CodecE
     // Check the level first, because the other fields may only make sense to a newer version.
     let level = decode_level(cluster.level, &cluster.level_version, Level::max_supported())?;
     let roots = cluster.roots.map(root::decode_roots).transpose()?.unwrap_or_default();
+
     Ok(Cluster {
         id: ClusterId::parse(&cluster.id)?,
         meta: decode_meta(cluster.meta)?,
@@ -371,6 +378,7 @@ pub(super) fn encode_versioned(class: Class, object: &Secret) -> stored::Secret 
         number: label_move.number,
         index: label_move.index,
     });
+
     stored::Secret {
         id: object.id.to_string(),
         meta: Some(encode_meta(object.meta)),
@@ -404,8 +412,7 @@ pub(super) fn decode_versioned(value: stored::Secret) -> Result<Secret, CodecErr
     });
     let tags = value.tags.into_iter();
     let tags = tags.map(|(label, number)| Ok((VersionLabel::parse(&label)?, number)));
-    let moves = value.moves.into_iter().map(|label_move| {
-        let stored::Move { label, number, index } = label_move;
+    let moves = value.moves.into_iter().map(|stored::Move { label, number, index }| {
         Ok(Move { label: VersionLabel::parse(&label)?, number, index })
     });
 

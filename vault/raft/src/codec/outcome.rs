@@ -57,20 +57,20 @@ fn decode_kind(number: u32) -> Result<ObjectKind, CodecError> {
     variant_from_number("object kind", &KINDS, number)
 }
 
-fn encode_object(kind: ObjectKind, text: &str, matches: usize) -> stored::ObjectRefusal {
-    let matches = encode_size(matches);
-    stored::ObjectRefusal { kind: encode_kind(kind), text: text.to_owned(), matches }
+/// Encodes the object that a refusal is about. Only `Refusal::Ambiguous` adds a number of matches.
+fn encode_object(kind: ObjectKind, text: &str) -> stored::ObjectRefusal {
+    stored::ObjectRefusal { kind: encode_kind(kind), text: text.to_owned(), matches: 0 }
 }
 
+/// Encodes the version that a refusal is about. Only `Refusal::VersionNeeded` adds a reason.
 fn encode_version(
     kind: ObjectKind,
     name: &SecretName,
     version: impl ToString,
-    reason: &str,
 ) -> stored::VersionRefusal {
     let name = name.to_string();
     let version = version.to_string();
-    stored::VersionRefusal { kind: encode_kind(kind), name, version, reason: reason.to_owned() }
+    stored::VersionRefusal { kind: encode_kind(kind), name, version, reason: String::new() }
 }
 
 fn encode_refusal(refusal: &Refusal) -> stored::Refusal {
@@ -83,14 +83,14 @@ fn encode_refusal(refusal: &Refusal) -> stored::Refusal {
         Refusal::OldKey => StoredRefusal::OldKey(stored::Blank {}),
         Refusal::TokenChanges => StoredRefusal::TokenChanges(stored::Blank {}),
         Refusal::NumberTaken => StoredRefusal::NumberTaken(stored::Blank {}),
-        Refusal::NameTaken { kind, name } => {
-            StoredRefusal::NameTaken(encode_object(*kind, name, 0))
-        }
+        Refusal::NameTaken { kind, name } => StoredRefusal::NameTaken(encode_object(*kind, name)),
         Refusal::NotFound { kind, reference } => {
-            StoredRefusal::NotFound(encode_object(*kind, reference, 0))
+            StoredRefusal::NotFound(encode_object(*kind, reference))
         }
         Refusal::Ambiguous { kind, reference, matches } => {
-            StoredRefusal::Ambiguous(encode_object(*kind, reference, *matches))
+            let object = encode_object(*kind, reference);
+            let matches = encode_size(*matches);
+            StoredRefusal::Ambiguous(stored::ObjectRefusal { matches, ..object })
         }
         Refusal::AmbiguousNode { reference, nodes } => {
             let reference = reference.clone();
@@ -109,11 +109,13 @@ fn encode_refusal(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::GrantedConfigsMissing(stored::Names { names: names.clone() })
         }
         Refusal::NoVersion { kind, name, version } => {
-            StoredRefusal::NoVersion(encode_version(*kind, name, version, ""))
+            StoredRefusal::NoVersion(encode_version(*kind, name, version))
         }
         Refusal::NoPrevious { kind, name } => StoredRefusal::NoPrevious(encode_named(*kind, name)),
         Refusal::VersionNeeded { kind, name, number, reason } => {
-            StoredRefusal::VersionNeeded(encode_version(*kind, name, number, reason))
+            let details = encode_version(*kind, name, number);
+            let reason = reason.clone();
+            StoredRefusal::VersionNeeded(stored::VersionRefusal { reason, ..details })
         }
         Refusal::VersionHeld { kind, name, number, holders, others } => {
             StoredRefusal::VersionHeld(stored::HeldRefusal {
@@ -149,6 +151,7 @@ fn encode_refusal(refusal: &Refusal) -> stored::Refusal {
     stored::Refusal { refusal: Some(refusal) }
 }
 
+/// Encodes `Refusal::BreaksGrants` if there is a reason, and `Refusal::InUse` otherwise.
 fn encode_in_use(
     kind: ObjectKind,
     name: &SecretName,
@@ -170,8 +173,9 @@ fn decode_in_use(in_use: stored::InUse) -> Result<Refusal, CodecError> {
     })
 }
 
+/// Encodes a refusal that names an object but none of its versions.
 fn encode_named(kind: ObjectKind, name: &SecretName) -> stored::VersionRefusal {
-    encode_version(kind, name, "", "")
+    encode_version(kind, name, "")
 }
 
 fn encode_size(size: usize) -> u64 {

@@ -234,6 +234,7 @@ pub(super) fn encode_step(step: &RotationStep) -> stored::RootStep {
             Stored::Acknowledge(stored::AcknowledgeRoot { node, ack })
         }
         RotationStep::Abort(id) => Stored::Abort(*id),
+        // There are new join tokens only if the root CA changes.
         RotationStep::Finish(id, phase, tokens) => Stored::Finish(stored::FinishRoot {
             id: *id,
             phase: variant_to_number(&PHASES, *phase),

@@ -79,6 +79,7 @@ fn decode_schedule(stored: &stored::RotationSchedule) -> Result<Schedule, CodecE
 
 pub(super) fn encode_rotation(rotation: &Rotation) -> stored::SecretRotation {
     let step = match rotation.step {
+        // For a step without data, only the variant matters. Decoding ignores the boolean.
         RoundStep::Idle => Step::Idle(true),
         RoundStep::Waiting => Step::Waiting(true),
         RoundStep::Testing { version, since_index } => {
@@ -87,6 +88,7 @@ pub(super) fn encode_rotation(rotation: &Rotation) -> stored::SecretRotation {
         RoundStep::Canary { version } => Step::Canary(version),
         RoundStep::Halted { version } => Step::Halted(version),
     };
+
     stored::SecretRotation {
         schedule: Some(encode_schedule(&rotation.schedule)),
         set_by: rotation.set_by.iter().map(ToString::to_string).collect(),
@@ -118,9 +120,10 @@ pub(super) fn decode_rotation(stored: stored::SecretRotation) -> Result<Rotation
         Step::Canary(version) => RoundStep::Canary { version },
         Step::Halted(version) => RoundStep::Halted { version },
     };
-    let schedule = decode_schedule(&required("schedule", stored.schedule)?)?.checked();
+    let schedule = decode_schedule(&required("schedule", stored.schedule)?)?;
+
     Ok(Rotation {
-        schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
+        schedule: schedule.checked().map_err(|_| CodecError::Range { field: "schedule" })?,
         author: stored.author.as_deref().map(super::access::decode_approver).transpose()?,
         set_by: super::access::decode_identity_names(&stored.set_by)?,
         paused_index: stored.paused_index,

@@ -87,6 +87,7 @@ fn encode_api(change: &ApiChange) -> Option<stored::ChangeApiPort> {
     })
 }
 
+/// Decodes a change to the API's settings. A field that is `None` in the result stays unchanged.
 fn decode_api(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
     let certificate = match stored.secrets.as_slice() {
         [] => ApiCertificate::Issued,

@@ -18,14 +18,20 @@ use super::command::decode_all;
 use super::common::{decode_sealed, encode_sealed, parse_all, parse_optional};
 use super::{CodecError, access, required};
 
+// The values of `CertRecord::requester_kind`. Each kind has its own list of IDs in `requester`.
+const USER_KIND: u32 = 0;
+const SERVICE_KIND: u32 = 1;
+const TASK_KIND: u32 = 2;
+const ACME_KIND: u32 = 3;
+
 /// Encodes an action. The time of a revocation and the log index of a key are stored as 0, because
 /// applying the action sets them.
 pub(super) fn encode_action(action: &CertAction) -> stored::CertAction {
     let action = match action {
         CertAction::Record(record, shared) => Stored::Record(stored::NewCert {
             record: Some(encode_record(record)),
-            key: shared.as_ref().map(|(shared, key)| encode_key(shared.key, key, 0)),
-            leaf: shared.as_ref().map_or_else(String::new, |(shared, _)| shared.leaf.clone()),
+            key: shared.as_ref().map(|(cert, sealed)| encode_key(cert.key, sealed)),
+            leaf: shared.as_ref().map_or_default(|(cert, _)| cert.leaf.clone()),
         }),
         &CertAction::Revoke(serial, reason) => {
             Stored::Revoke(encode_revocation(Revocation { serial, at_secs: 0, reason }))
@@ -47,12 +53,12 @@ pub(super) fn encode_action(action: &CertAction) -> stored::CertAction {
             expected: replacement.expected,
             root: replacement.root.as_ref().map(encode_ca),
             signer: Some(encode_ca(&replacement.signer)),
-            keys: replacement.keys.iter().map(|(id, key)| encode_key(*id, key, 0)).collect(),
+            keys: replacement.keys.iter().map(|(id, key)| encode_key(*id, key)).collect(),
             is_immediate: replacement.is_immediate,
         }),
         CertAction::Advance(version) => Stored::Advance(*version),
         CertAction::Abort(version) => Stored::Abort(*version),
-        CertAction::RequestCa(id, key) => Stored::RequestCa(encode_key(*id, key, 0)),
+        CertAction::RequestCa(id, key) => Stored::RequestCa(encode_key(*id, key)),
         CertAction::Sweep(now_secs) => Stored::Sweep(*now_secs),
     };
     stored::CertAction { action: Some(action) }
@@ -63,8 +69,11 @@ pub(super) fn decode_action(action: stored::CertAction) -> Result<CertAction, Co
         Stored::Record(stored::NewCert { record, key, leaf }) => {
             let record = decode_record(required("record", record)?)?;
             let serial = record.serial;
-            let key = key.map(decode_key).transpose()?;
-            let shared = key.map(|(key, sealed)| (SharedCertificate { serial, key, leaf }, sealed));
+
+            // A key is stored only if a service's tasks share the certificate.
+            let shared_key = key.map(decode_key).transpose()?;
+            let shared =
+                shared_key.map(|(key, sealed)| (SharedCertificate { serial, key, leaf }, sealed));
             CertAction::Record(Box::new(record), shared)
         }
         Stored::Revoke(revocation) => {
@@ -81,6 +90,7 @@ pub(super) fn decode_action(action: stored::CertAction) -> Result<CertAction, Co
             decode_all(batch.reports, decode_report)?,
         ),
         Stored::PutProfile(profile) => {
+            // In an action, the version is the one that the caller last saw.
             let expected = profile.version;
             CertAction::PutProfile(Box::new(decode_profile(profile)?), expected)
         }
@@ -114,8 +124,9 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
     // A cluster that has never used the workload CA stores nothing.
     let start = (start != stored::WorkloadStart::default()).then_some(Part::Start(start));
 
-    let keys =
-        workload.keys.iter().map(|(id, key)| Part::Key(encode_key(*id, &key.sealed, key.index)));
+    let keys = workload.keys.iter().map(|(id, key)| {
+        Part::Key(stored::WorkloadKey { index: key.index, ..encode_key(*id, &key.sealed) })
+    });
     let profiles = workload
         .profiles
         .values()
@@ -173,6 +184,7 @@ pub(super) fn restore(
             workload.keys.insert(id, StoredKey { sealed, index });
         }
         Part::Profile(profile) => {
+            // `decode_profile` leaves out the version, because it has another meaning in an action.
             let version = profile.version();
             let mut profile = decode_profile(profile)?;
             profile.version = version;
@@ -206,15 +218,15 @@ pub(super) fn restore(
 
 pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
     let request = &record.request;
-    // A requester is stored as a kind and a list of IDs. `decode_record` has the same table.
     let (requester_kind, requester) = match request.requester {
-        Requester::User => (0, Vec::new()),
-        Requester::Service { service, grant } => (1, vec![service.object(), grant]),
+        Requester::User => (USER_KIND, Vec::new()),
+        Requester::Service { service, grant } => (SERVICE_KIND, vec![service.object(), grant]),
         Requester::Task { service, grant, task, node } => {
-            (2, vec![service.object(), grant, task.object(), node.object()])
+            (TASK_KIND, vec![service.object(), grant, task.object(), node.object()])
         }
-        Requester::Acme { key, account } => (3, vec![key, account]),
+        Requester::Acme { key, account } => (ACME_KIND, vec![key, account]),
     };
+
     stored::CertRecord {
         serial: encode_serial(record.serial),
         issuer: record.issuer.to_string(),
@@ -249,12 +261,12 @@ pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
 pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecError> {
     let ids = decode_all(record.requester, |id| Ok(ObjectId::parse(&id)?))?;
     let requester = match (record.requester_kind, &ids[..]) {
-        (0, []) => Requester::User,
-        (1, &[service, grant]) => Requester::Service { service: service.into(), grant },
-        (2, &[service, grant, task, node]) => {
+        (USER_KIND, []) => Requester::User,
+        (SERVICE_KIND, &[service, grant]) => Requester::Service { service: service.into(), grant },
+        (TASK_KIND, &[service, grant, task, node]) => {
             Requester::Task { service: service.into(), grant, task: task.into(), node: node.into() }
         }
-        (3, &[key, account]) => Requester::Acme { key, account },
+        (ACME_KIND, &[key, account]) => Requester::Acme { key, account },
         _ => return Err(CodecError::Range { field: "requester" }),
     };
 
@@ -398,8 +410,9 @@ fn decode_revocation(stored: stored::CertRevocation) -> Result<Revocation, Codec
     Ok(Revocation { serial: decode_serial(&stored.serial)?, at_secs: stored.at_secs, reason })
 }
 
-fn encode_key(id: ObjectId, key: &Sealed, index: u64) -> stored::WorkloadKey {
-    stored::WorkloadKey { id: id.to_string(), key: Some(encode_sealed(key)), index }
+/// Encodes a sealed key without its log index, which only `snapshot_parts` adds.
+fn encode_key(id: ObjectId, key: &Sealed) -> stored::WorkloadKey {
+    stored::WorkloadKey { id: id.to_string(), key: Some(encode_sealed(key)), index: 0 }
 }
 
 fn decode_key(key: stored::WorkloadKey) -> Result<(ObjectId, Sealed), CodecError> {
