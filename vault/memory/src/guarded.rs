@@ -218,7 +218,10 @@ impl Pages {
         }
         if !self.locked {
             UNLOCKED_WARNING.call_once(|| {
-                tracing::warn!("the memlock limit is used up, so some keys or values might be swapped: raise it (LimitMEMLOCK=infinity in the unit) or turn swap off");
+                tracing::warn!(
+                    "the memlock limit is used up, so some keys or values might be swapped: raise \
+                     it (LimitMEMLOCK=infinity in the unit) or turn swap off"
+                );
             });
         }
         Ok(())

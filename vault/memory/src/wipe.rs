@@ -34,11 +34,11 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
     // Always wipe the partial pages at both ends.
     // SAFETY: `head` is at most `size`.
     unsafe { libc::explicit_bzero(block.cast(), head) };
-    let tail = head + pages * page_size;
+    let tail_offset = head + pages * page_size;
     // SAFETY: the offset is within the block.
-    let end = unsafe { block.add(tail) };
+    let tail = unsafe { block.add(tail_offset) };
     // SAFETY: this range is the remainder of the block.
-    unsafe { libc::explicit_bzero(end.cast(), size - tail) };
+    unsafe { libc::explicit_bzero(tail.cast(), size - tail_offset) };
 
     // Of the whole pages, wipe only those that `mincore` reports as resident in its lowest bit.
     let mut residency = [0_u8; MINCORE_PAGES];

@@ -167,10 +167,11 @@ impl CpuShare {
         }
     }
 
-    /// Charges the caller for a step.
+    /// Charges the caller for a step that began at `start`, when the thread had used `cpu_before`.
     fn charge(&self, start: Instant, cpu_before: Duration) {
         let elapsed = start.elapsed();
-        // Reading the CPU time is a system call, so skip it where it can make little difference.
+        // Reading the CPU time is a system call. Skip it for a step that is well under
+        // `SHORT_STEP`, where the elapsed time is a close enough upper bound.
         let cpu = if elapsed < SHORT_STEP / 2 {
             elapsed
         } else {
@@ -179,9 +180,12 @@ impl CpuShare {
 
         let mut account = self.account.lock();
         account.running -= 1;
-        account.paid_at += step_cost(elapsed, cpu, Arc::strong_count(&self.account)) / self.threads;
+        // Each of the caller's calls, streams and connections holds a reference to the account.
+        let handles = Arc::strong_count(&self.account);
+        // The threads run in parallel, so a cost is paid off that many times faster.
+        account.paid_at += step_cost(elapsed, cpu, handles) / self.threads;
 
-        // A single-threaded runtime cannot move its work to another thread.
+        // A slow caller's steps run in `block_in_place`, which needs a multi-threaded runtime.
         let is_newly_slow = cpu >= LONG_STEP && !account.is_slow;
         if is_newly_slow && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
             account.is_slow = true;

@@ -142,7 +142,8 @@ pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
         return Err(StateDirError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
     }
 
-    // Allocate once, because growing the buffer would leave copies of the key in freed memory.
+    // Allocate once, because growing the buffer would leave copies of the key in freed memory. The
+    // spare byte leaves room for the read that finds the end of the file.
     let length = usize::try_from(metadata.len()).unwrap_or(0);
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.saturating_add(1)));
     io::Read::read_to_end(&mut &file, &mut bytes).map_err(io_error("read", path))?;
@@ -217,6 +218,7 @@ impl RunDir {
                 continue;
             }
 
+            // Remember the group first, so that a failure is not logged again on every poll.
             self.group = group;
             match self.grant_group_access().and_then(|()| self.grant_group_socket_access()) {
                 Ok(()) => tracing::info!(

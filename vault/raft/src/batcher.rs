@@ -89,10 +89,11 @@ async fn submit_batches(
 ) {
     let mut batch = Vec::new();
     while receiver.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        let waiting = in_flight.load(Ordering::Relaxed);
-        if waiting > batch.len() {
-            // Let callers that are about to propose join this batch.
-            if waiting >= BUSY_PROPOSALS && batch.iter().all(QueuedProposal::is_from_team) {
+        // If other proposals are in flight, their callers may be about to propose again. Give them
+        // a chance to join this batch.
+        let in_flight_count = in_flight.load(Ordering::Relaxed);
+        if in_flight_count > batch.len() {
+            if in_flight_count >= BUSY_PROPOSALS && batch.iter().all(QueuedProposal::is_from_team) {
                 sleep(LINGER).await;
             } else {
                 yield_now().await;

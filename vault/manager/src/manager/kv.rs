@@ -67,8 +67,9 @@ impl Manager {
         let _guard = queue.lock().await;
 
         for attempt in 0..PREPARE_ATTEMPTS {
-            // The first attempt uses the local state, because a command that is based on an old
-            // state is rejected when it is applied. Any other result needs the latest state.
+            // The first attempt uses the local state, which may be stale. That is safe for a
+            // command, which is checked again when it is applied. But "nothing to do" and errors
+            // are not checked again, so they are returned only after catching up.
             let is_retry = attempt > 0;
             if is_retry {
                 Box::pin(self.catch_up()).await?;
@@ -111,26 +112,26 @@ impl Manager {
         write: &KvWrite,
     ) -> Result<Option<KvAction>, AccessError> {
         let secret = state.secrets().get(key.id).map(AsRef::as_ref);
-        let mut merged = None;
+        let mut patched = None;
         if write.is_patch {
             let Some(secret) = secret else { return Ok(None) };
-            merged = self.patch_latest_version(state, secret, &write.object)?;
-            if merged.is_none() {
+            patched = self.patch_latest_version(state, secret, &write.object)?;
+            if patched.is_none() {
                 return Ok(None);
             }
         }
+        let object = patched.as_ref().unwrap_or(&write.object);
 
-        let object = merged.as_ref().unwrap_or(&write.object);
         // An object that only wraps a raw value is stored as that value.
         let raw = kv::as_raw(&key.name, secret, object)?;
         let value = raw.as_ref().unwrap_or(object);
-        check_template(secret.is_some_and(|secret| secret.is_template), value)
-            .map_err(CallError::from)?;
+        let is_template = secret.is_some_and(|secret| secret.is_template);
+        check_template(is_template, value).map_err(CallError::from)?;
         let form = self.form_of(Class::Secret, key.id, raw.is_none(), value)?;
 
         // An imported version keeps its number.
-        let (number, origin) = write.imported.unzip();
-        let number = number.unwrap_or_else(|| secret.map_or(1, |secret| secret.next));
+        let (imported_number, origin) = write.imported.unzip();
+        let number = imported_number.unwrap_or_else(|| secret.map_or(1, |secret| secret.next));
         let context = self.seal_context(Class::Secret, key.id, number);
         let sealed = self.seal_value(state, &context, value);
         Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas, origin }))))

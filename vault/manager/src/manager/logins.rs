@@ -70,7 +70,7 @@ impl Manager {
     }
 
     /// Adds or replaces an issuer after fetching its keys. The caller is authorized before any
-    /// connection is made.
+    /// connection is made. Returns the index of the log entry.
     pub async fn set_issuer(
         &self,
         context: RequestContext,
@@ -87,7 +87,8 @@ impl Manager {
         state.require_client_secrets(&change).map_err(CallError::from)?;
         drop(state);
 
-        let response = if issuer.keys.is_none() {
+        // An issuer whose keys are configured has nothing to fetch.
+        let fetched = if issuer.keys.is_none() {
             Some(issuer_keys::fetch(&issuer, self.outbound()).await?)
         } else {
             None
@@ -98,11 +99,11 @@ impl Manager {
         // Cache the fetched keys, unless another change has already replaced the issuer.
         let view = self.read_as(Freshness::AtLeast(index)).await?;
         let policy = view.state.policy();
-        if let Some(response) = response
+        if let Some(fetched) = fetched
             && let Some(stored) = policy.issuer(&issuer.name)
             && *stored == issuer
         {
-            self.issuer_keys.insert(policy, stored, response);
+            self.issuer_keys.insert(policy, stored, fetched);
         }
         Ok(index)
     }

@@ -21,7 +21,7 @@ use crate::client;
 /// The delay before retrying an unresponsive manager.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Combines Raft's membership with the records.
+/// Combines Raft's membership with the managers that are recorded in the state.
 pub fn membership_view(raft_status: &RaftStatus, state: &State) -> MembershipView {
     let members = raft_status.members.iter().map(|member| Member {
         raft_id: member.raft_id,
@@ -32,16 +32,17 @@ pub fn membership_view(raft_status: &RaftStatus, state: &State) -> MembershipVie
             || raft_status.is_responsive(member),
         matched: member.matched,
     });
-    let next_voters =
-        raft_status.members.iter().filter(|member| member.is_voter && !member.is_losing_vote);
-    let next_voters = next_voters.map(|member| member.raft_id).collect();
+
+    // While the membership is changing, these are the voters that will remain afterward.
+    let voters = raft_status.members.iter().filter(|member| member.is_voter);
+    let next_voters = voters.filter(|voter| !voter.is_losing_vote).map(|voter| voter.raft_id);
 
     MembershipView {
         // Raft IDs start at 1, so 0 matches no member.
         leader: raft_status.leader.unwrap_or_default(),
         last_index: raft_status.last_index,
         membership_index: raft_status.membership_index,
-        next_voters: raft_status.is_changing.then_some(next_voters),
+        next_voters: raft_status.is_changing.then(|| next_voters.collect()),
         members: members.collect(),
         records: state.recorded_managers(),
     }

@@ -521,9 +521,9 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
 
         if is_leader && view.state.cluster().is_some() {
             let throttle = Throttle::begin();
-            let changed = manager.sessions().refresh(&view.state, &raft_status);
+            let status_changes = manager.sessions().refresh(&view.state, &raft_status);
             let pause = throttle.end();
-            if report(&manager, changed).await.is_err() {
+            if report(&manager, status_changes).await.is_err() {
                 break;
             }
             pause.wait().await;
@@ -534,10 +534,12 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
         // Holding the view while waiting would keep its whole state in memory.
         let last_index = view.state.workload_index();
         drop(view);
-        let changed = views.wait_for(|view| view.state.workload_index() != last_index);
+
+        // Either watch fails only when consensus has stopped.
+        let next_view = views.wait_for(|view| view.state.workload_index() != last_index);
         tokio::select! {
-            changed = changed => if changed.is_err() { break },
-            changed = leadership.changed() => if changed.is_err() { break },
+            result = next_view => if result.is_err() { break },
+            result = leadership.changed() => if result.is_err() { break },
             () = sleep(POLL_INTERVAL) => {}
         }
     }

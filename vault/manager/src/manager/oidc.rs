@@ -144,7 +144,7 @@ impl Manager {
         let entry = state.policy().entry_for(issuer, &claims, request, self.now());
         let entry = JwtEntry { is_by_device_flow, ..entry.map_err(CallError::from)? };
 
-        // Learn of any change to the issuer while it was responding.
+        // The issuer's configuration may have changed during the exchange, so catch up first.
         self.read().await?;
         let index = self
             .complete_jwt_login(context, state.policy(), entry, jwt.digest(), RateLimitKind::Logins)

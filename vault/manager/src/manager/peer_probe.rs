@@ -171,7 +171,8 @@ impl Manager {
         reply
     }
 
-    /// Probes one address, and applies what an authenticated peer reports.
+    /// Probes one address, and applies what an authenticated peer reports. Returns `None` if the
+    /// probe fails or its response is to be ignored.
     async fn probe(&self, addr: &str) -> Option<ProbeReply> {
         let membership = self.membership;
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
@@ -186,8 +187,8 @@ impl Manager {
         let response = peers::probe(channel, membership, announced, &rollovers, members, tip).await;
         let mut response = response.ok()?;
 
-        // The address may be this manager's own. And a manager from an earlier recovery epoch was
-        // excluded itself, so its information is stale.
+        // Ignore this manager's own response, and one from an earlier recovery epoch: that manager
+        // has been fenced off, so its information is stale.
         if response.node == membership.node || response.recovery_epoch < membership.recovery_epoch {
             return None;
         }
@@ -212,8 +213,9 @@ impl Manager {
         let reports_membership =
             members.any(|member| member.id == local.node && member.raft_id == local.raft_id);
 
-        // What happened in another history did not happen in this one. Only a manager that has
-        // stopped listens, because the others' history replaces its own when it is demoted.
+        // Removals and keys from a conflicting log do not apply to this manager's log. They count
+        // only once this manager has stopped because of the conflict, since the others' history
+        // will replace its own when it is demoted.
         if has_other_history && self.consensus.conflict_index().is_none() {
             response.removed.clear();
             response.deleted.clear();
@@ -221,7 +223,8 @@ impl Manager {
             response.membership = MemberList::default();
         }
 
-        // A log that is shorter than this manager's lost promotion cannot report its removal.
+        // If the other history lost this manager's promotion, it has no removal to report. Being
+        // absent from its membership then counts as one.
         let is_removed = response.removed.contains(&local.raft_id)
             || (has_other_history && self.consensus.is_unlisted());
         ProbeReply {

@@ -62,17 +62,17 @@ impl Manager {
 
         // A denial takes precedence, so that other errors reveal nothing to the wrong caller.
         let readable = state.require_readable(&versions, now);
-        let count = versions.len();
+        let version_count = versions.len();
         let action = Action::Secret(SecretAction::Read(versions));
         state.authorize(permissions, &action, now).and(readable)?;
 
-        let attribute = || {
-            let needs = state.required_permissions(&action, now);
-            let binding = needs.first().and_then(|need| permissions.binding_for(need));
+        let attribution = || {
+            let required = state.required_permissions(&action, now);
+            let binding = required.first().and_then(|first| permissions.binding_for(first));
             Attribution::of(permissions, binding, String::new())
         };
         // Classifying a read also counts it if it is a repeat.
-        let classify = || self.audit.count_repeat(&key, &actor, attribute);
+        let classify = || self.audit.count_repeat(&key, &actor, attribution);
         if classify() == ReadKind::Repeat {
             return Ok(finish_repeat(&context, state));
         }
@@ -85,7 +85,7 @@ impl Manager {
             return Ok(finish_repeat(&context, state));
         }
 
-        let allowance = self.charge_read(&context, permissions, count)?;
+        let allowance = self.charge_read(&context, permissions, version_count)?;
         let index = Box::pin(self.act_for(context, action)).await?.index;
         self.audit.allow_repeats(key, &actor, allowance);
 

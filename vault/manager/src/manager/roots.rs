@@ -205,19 +205,20 @@ impl Manager {
         }
 
         let next = roots.last_used.0.checked_add(1);
-        let to = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
-        let new = new_root(cluster, to, options, self.wall_time().secs())?;
+        let generation = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
+        let new = new_root(cluster, generation, options, self.wall_time().secs())?;
 
         // A compromised key must neither vouch for the new root nor be vouched for by it.
         let mut cross = CrossCertificates::default();
         if !options.is_compromised {
             cross = self.cross_sign(cluster, &new)?;
+            // The link is empty if only an external CA has the old root's key.
             if cross.link.is_empty() {
                 cross.link = self.cross_sign_externally(cluster, &new).await?;
             }
         }
 
-        let seal_context = Cluster::root_seal_context(cluster.id, to);
+        let seal_context = Cluster::root_seal_context(cluster.id, generation);
         let key = new.key.map(|key| {
             self.seal_value(&view.state, &seal_context, &Plaintext::new(key.expose().to_vec()))
         });
@@ -225,7 +226,7 @@ impl Manager {
             if options.is_compromised { RotationMode::Compromised } else { RotationMode::Careful };
         Ok(BeginRotation {
             id: roots.last_rotation.saturating_add(1),
-            to,
+            to: generation,
             mode,
             options: Options { grace_secs: ROOT_GRACE_SECS, waits_for_all: options.is_for_all },
             certificate: new.certificate,

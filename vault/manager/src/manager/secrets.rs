@@ -159,19 +159,20 @@ impl Manager {
     ) -> Result<Vec<NewVersion>, CallError> {
         let ring = self.keys.ring();
         let key = ring.sealing_key(state.key_in_use());
+        // A version for only the first tasks is a canary, and does not become current yet.
         let (activate, canary) = match readers {
             Readers::All => (true, 0),
             Readers::First(tasks) => (false, tasks),
         };
         let permissions = self.permissions(state, context);
 
-        let mut sealed = Vec::with_capacity(versions.len());
+        let mut new_versions = Vec::with_capacity(versions.len());
         for version in versions {
             let object = permissions.find_secret(state, class, &version.reference)?;
             check_template(object.is_template, &version.value)?;
 
             let seal_context = self.seal_context(class, object.id, object.next);
-            sealed.push(NewVersion {
+            new_versions.push(NewVersion {
                 id: object.id,
                 number: object.next,
                 form: self.form_of(class, object.id, version.is_object, &version.value)?,
@@ -183,7 +184,7 @@ impl Manager {
                 expected: version.expected,
             });
         }
-        Ok(sealed)
+        Ok(new_versions)
     }
 
     /// Returns the form of a new value, with its fingerprints and any certificate's expiry if it is

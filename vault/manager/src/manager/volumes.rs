@@ -180,7 +180,8 @@ impl Manager {
         action: &Action,
     ) -> Result<(), CallError> {
         let before = self.read().await?.state;
-        // The proposal would be refused for the same reason, and audited.
+        // Let an action that fails here go on: its proposal is refused for the same reason, and
+        // that refusal is audited.
         let Ok(after) = self.simulate(&before, context, action.clone()).await else {
             return Ok(());
         };
@@ -196,7 +197,8 @@ impl Manager {
             before.refuse_displacement(&after, &permissions)?;
         }
 
-        // A template can fail depending on a value, so each refusal tells something about it.
+        // Whether a template fails can depend on a secret's value, so a refusal counts as a guess
+        // at that value.
         let guess = self.charge_guess(context, &permissions)?;
         let check = self.find_broken_volume(&before, &after, action, &permissions);
         let broken = timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(|_| {
@@ -208,6 +210,7 @@ impl Manager {
             return Ok(());
         };
 
+        // Audit every secret that the refusal could reveal something about.
         if let Some(audited) = &context.audited {
             let inputs = volume.spec.task.grants.iter().filter(|grant| grant.class.is_secret());
             audited.objects.lock().extend(inputs.map(|grant| grant.object));
@@ -229,10 +232,12 @@ impl Manager {
         action: &Action,
         permissions: &Permissions,
     ) -> Result<Option<(&'a Service, RenderFailure)>, CallError> {
+        // The templates that the action itself changes.
         let mut templates = action.objects();
         templates.retain(|id| after.any_value(*id).is_some_and(|object| object.is_template));
 
-        // A secret that leaves a followed folder has no readers afterward.
+        // Look in both states, because a secret that leaves a followed folder is linked to its
+        // volume only in the earlier one.
         let mut volumes = volumes_to_render(before, action);
         volumes.extend(volumes_to_render(after, action));
 
@@ -266,8 +271,8 @@ impl Manager {
         volume: &Service,
     ) -> Result<Vec<RenderFailure>, CallError> {
         // Limits the checks to one core, and to the memory of one volume.
-        static TURN: Semaphore = Semaphore::const_new(1);
-        let turn = TURN.acquire().await;
+        static RENDER_PERMITS: Semaphore = Semaphore::const_new(1);
+        let permit = RENDER_PERMITS.acquire().await;
 
         let grants = volume.spec.task.grants.iter();
         let inputs = grants.filter_map(|grant| self.open_input(state, grant).transpose());
@@ -280,6 +285,7 @@ impl Manager {
             nodes.extend(state.node(self.node_id()).cloned());
         }
 
+        // Slot 0 is what the tasks of a global service have.
         let facts = TaskMetadata {
             service: volume.id,
             service_name: volume.spec.name.to_string(),
@@ -291,7 +297,7 @@ impl Manager {
 
         Ok(blocking_or_never(move || {
             // The work continues if the caller times out, so it must hold the permit itself.
-            let _turn = turn;
+            let _permit = permit;
             find_failures(&inputs, &contents, &facts, &nodes)
         })
         .await)
@@ -389,7 +395,8 @@ impl Input {
         Some(self.failure(reason))
     }
 
-    /// Renders this template and discards the result, which is wiped when it is freed.
+    /// Renders this template, and returns why that failed, or `None` if it succeeded. The rendered
+    /// text is discarded, and wiped when it is freed.
     fn render(
         &self,
         inputs: &[Self],
@@ -411,11 +418,12 @@ impl Input {
         let rendered = Template::parse_within(text, work)
             .and_then(|template| template.render(data, Some(&mut look_up), work));
 
-        let end = if self.grant.class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
+        let limit = if self.grant.class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         let error = match rendered {
-            Ok(bytes) if bytes.len() < end => return None,
+            Ok(bytes) if bytes.len() < limit => return None,
             Ok(_) => {
-                return Some(self.failure(format!("its result must be smaller than {end} bytes")));
+                let reason = format!("its result must be smaller than {limit} bytes");
+                return Some(self.failure(reason));
             }
             Err(error) => error,
         };

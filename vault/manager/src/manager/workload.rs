@@ -204,11 +204,12 @@ impl Manager {
         let service =
             params.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&params.names));
 
-        let mut needs = RequiredPermission::to_certify(&params.profile, service.as_deref());
-        let allowed = needs.try_for_each(|need| permissions.require(&need));
-        // Other errors reveal what a profile allows, which is public only for `default`.
+        let mut required = RequiredPermission::to_certify(&params.profile, service.as_deref());
+        let authorization = required.try_for_each(|permission| permissions.require(&permission));
+        // Report a denial first, because other errors reveal whether a profile exists and what it
+        // allows. That is public only for the default profile, whose denial is reported below.
         if params.profile != DEFAULT_PROFILE {
-            allowed.clone()?;
+            authorization.clone()?;
         }
         let profile = profile?;
 
@@ -230,7 +231,7 @@ impl Manager {
         let request = if params.fit_to_profile { profile.clamp_request(request) } else { request };
 
         // For the default profile, a violation of it is more helpful to report than the denial.
-        match allowed {
+        match authorization {
             Ok(()) => Ok(request),
             Err(denied) => Err(profile.check_request(&request).err().unwrap_or(denied)),
         }
@@ -267,7 +268,8 @@ impl Manager {
         state.workload().records.require_capacity(&record)?;
         self.signing.rates.take(request, profile.per_hour(), now)?;
 
-        // ACME's `notAfter` is the last valid second, whereas a lifetime ends just before it.
+        // ACME's `notAfter` is the last valid second, whereas a lifetime ends just before it, so a
+        // lifetime that an ACME client requested needs one more second.
         let has_not_after =
             matches!(request.requester, Requester::Acme { .. }) && request.ttl_secs.is_some();
         let plan = LeafPlan {

@@ -60,6 +60,7 @@ pub async fn force_new_cluster(
     unlock: Option<&UnlockKey>,
     limits: Limits,
 ) -> Result<(Manager, RecoveredState), ForceNewClusterError> {
+    // An interrupted attempt may have left a draft behind.
     remove_draft(state_dir)?;
     let result = build_draft(state_dir, unlock, limits.clone()).await;
     if result.is_err() {
@@ -74,9 +75,9 @@ pub async fn force_new_cluster(
     );
 
     // Swap atomically, so that a crash leaves one complete cluster or the other.
-    let new = state_dir.join(DRAFT);
-    let old = state_dir.join(CLUSTER);
-    renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
+    let draft = state_dir.join(DRAFT);
+    let cluster = state_dir.join(CLUSTER);
+    renameat_with(CWD, &draft, CWD, &cluster, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
     RealDir::open(state_dir)?.flush()?;
     // After the swap, the draft directory holds the old cluster.
     remove_draft(state_dir)?;
@@ -93,16 +94,17 @@ async fn build_draft(
     unlock: Option<&UnlockKey>,
     limits: Limits,
 ) -> Result<RecoveredState, ForceNewClusterError> {
-    let path = state_dir.join(CLUSTER);
-    if !path.exists() {
+    let old_path = state_dir.join(CLUSTER);
+    if !old_path.exists() {
         return Err(ForceNewClusterError::NoCluster);
     }
 
     let parent_dir = RealDir::open(state_dir)?;
-    let mut files = Files::read(&path, unlock)?;
-    let before = files.membership;
+    let mut files = Files::read(&old_path, unlock)?;
+    let previous = files.membership;
     // A store takes ownership of its keys, so each one needs the files to be read again.
-    let salvaged = build_store(&files, Files::read(&path, unlock)?, &limits)?.salvage().await?;
+    let old_keys = Files::read(&old_path, unlock)?;
+    let salvaged = build_store(&files, old_keys, &limits)?.salvage().await?;
 
     let recovered = RecoveredState {
         term: salvaged.term,
@@ -112,18 +114,18 @@ async fn build_draft(
     };
 
     let draft = parent_dir.subdir(DRAFT)?;
-    link_inherited_files(&path, &state_dir.join(DRAFT))?;
+    link_inherited_files(&old_path, &state_dir.join(DRAFT))?;
     files.dir = draft;
 
     // A new recovery epoch and a new peer key fence off the old cluster's other managers.
-    files.membership.recovery_epoch = next_epoch(before.recovery_epoch, clock::now().secs());
-    files.peer.switch_to(PeerKey::generate()?, before)?;
+    files.membership.recovery_epoch = next_epoch(previous.recovery_epoch, clock::now().secs());
+    files.peer.switch_to(PeerKey::generate()?, previous)?;
     files.peer.joined = MemberList::default();
     files.write()?;
 
-    let reloaded = Files::read(&state_dir.join(DRAFT), unlock)?;
-    let store = build_store(&files, reloaded, &limits)?;
-    salvaged.write(store, before.node, before.raft_id, files.peer.current.pin()).await?;
+    let draft_keys = Files::read(&state_dir.join(DRAFT), unlock)?;
+    let store = build_store(&files, draft_keys, &limits)?;
+    salvaged.write(store, previous.node, previous.raft_id, files.peer.current.pin()).await?;
     Ok(recovered)
 }
 

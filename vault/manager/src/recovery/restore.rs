@@ -77,6 +77,8 @@ pub async fn restore(
 }
 
 /// Builds and starts the restored cluster in the draft directory, and then renames it into place.
+/// `replaces` names the backup's manager whose labels and volumes this node takes over. Returns the
+/// manager, and the new unlock key if there is one.
 async fn build_cluster(
     state_dir: &Path,
     contents: Contents,
@@ -116,11 +118,11 @@ async fn build_cluster(
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     manager.consensus().wait_until_leader().await.map_err(CallError::from)?;
-    let pending_key = replace_old_secrets(&manager, &cluster).await?;
+    let unlock_key = replace_old_secrets(&manager, &cluster).await?;
 
     parent_dir.rename(DRAFT, CLUSTER)?;
     parent_dir.flush()?;
-    Ok((manager, pending_key))
+    Ok((manager, unlock_key))
 }
 
 /// Creates this node's key, and has the backup's root key or external CA certify it.

@@ -46,7 +46,7 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
 }
 
 pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
-    let step = match step {
+    let encoded = match step {
         PolicyChange::Grant(binding) => Stored::Grant(encode_binding(binding)),
         PolicyChange::Revoke(binding) => Stored::Revoke(encode_binding(binding)),
         PolicyChange::Identity(change) => Stored::Identity(stored::IdentityChange {
@@ -94,7 +94,7 @@ pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
             })
         }
     };
-    stored::AccessStep { step: Some(step) }
+    stored::AccessStep { step: Some(encoded) }
 }
 
 pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, CodecError> {
@@ -242,8 +242,8 @@ fn decode_invitation(invitation: stored::Invitation) -> Result<Invitation, Codec
     Ok(Invitation { code, until: Timestamp::from_nanos(invitation.until) })
 }
 
-/// Encodes a session. The session refers to its JWT login by index, because a login can be long and
-/// can have thousands of sessions.
+/// Encodes a session. It refers to its JWT login or its token by the index in `identity`, because a
+/// login can be long and can have thousands of sessions.
 fn encode_session(identity: &Identity, session: &Session) -> stored::Session {
     let mut stored = stored::Session {
         key: session.key.bytes().to_vec(),

@@ -38,6 +38,8 @@ impl Manager {
         context: RequestContext,
         changes: &SecretChanges,
     ) -> Result<(u64, FolderNotices), AccessError> {
+        // Values are sealed for their version numbers, so start again if a concurrent write takes
+        // one of those numbers.
         for _ in 0..SEAL_ATTEMPTS {
             let before = self.read().await?.state;
             // A client's retry gets the outcome of its first attempt.
@@ -52,7 +54,8 @@ impl Manager {
             let action = Action::Secret(SecretAction::Batch(Box::new(batch)));
             let objects = action.objects();
 
-            // No template can block an undo, but an exposed value still needs the caller's consent.
+            // An undo is forced, so that no template can block it. Forcing would also skip the
+            // check for exposed values, so run that check first, with the caller's own context.
             let is_undo = !changes.restored.is_empty();
             if is_undo {
                 self.check_permission(&context, &action).await?;
@@ -103,6 +106,7 @@ impl Manager {
     ) -> Result<Batch, CallError> {
         let class = Class::Secret;
         let permissions = self.permissions(state, context);
+        // The version index that each of these secrets must have when the batch is applied.
         let mut expected = BTreeMap::new();
         let mut steps = Vec::new();
 
@@ -116,7 +120,8 @@ impl Manager {
         }
 
         for (name, number) in &changes.restored {
-            // If the secret has changed since `seen_index`, this expectation fails.
+            // If the secret has changed since `seen_index`, the minimum differs from its version
+            // index, so the batch is refused. Otherwise, it must stay as it is now.
             if let Some(seen_index) = changes.seen_index
                 && let Ok(secret) = permissions.find_secret(state, class, name)
             {
@@ -132,8 +137,7 @@ impl Manager {
 
         let versions =
             self.seal_next(state, context, class, &changes.rotated, Readers::All, None)?;
-        expected
-            .extend(versions.iter().filter_map(|version| Some((version.id, version.expected?))));
+        expected.extend(versions.iter().filter_map(|new| Some((new.id, new.expected?))));
         steps.push(SecretAction::Rotate(class, versions));
 
         Ok(Batch { expected, steps: steps.into_iter().map(Action::Secret).collect() })
@@ -148,11 +152,11 @@ impl Manager {
     ) -> Result<Vec<Action>, AccessError> {
         let mut steps = Vec::new();
         let mut bytes = 0;
-        for (transfer, reference, name) in &changes.transfers {
-            let source = permissions.find_source(state, *transfer, reference, name)?;
+        for (transfer, reference, new_name) in &changes.transfers {
+            let source = permissions.find_source(state, *transfer, reference, new_name)?;
             let step = match transfer {
-                Transfer::Move => SecretAction::Rename(source.id, name.clone()),
-                Transfer::Copy => self.plan_copy(state, source, name.clone())?,
+                Transfer::Move => SecretAction::Rename(source.id, new_name.clone()),
+                Transfer::Copy => self.plan_copy(state, source, new_name.clone())?,
             };
 
             // A copy carries its value in the command, although the request did not.

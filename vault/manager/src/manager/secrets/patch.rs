@@ -13,7 +13,7 @@ use crate::manager::{AccessError, CallError, Changed, Manager, RequestContext, S
 
 impl Manager {
     /// Adds a version by applying a merge patch to the current one. If another change comes first,
-    /// the patch is applied again on top of it.
+    /// the patch is applied again on top of it, unless the caller expected a particular version.
     pub async fn patch_secret(
         &self,
         mut context: RequestContext,
@@ -41,9 +41,9 @@ impl Manager {
                 expected: Some(patch.expected.unwrap_or(object.meta.version_index)),
             };
 
-            let rotating =
+            let rotation =
                 self.rotate_secrets(context.clone(), class, vec![next], readers, label.clone());
-            match rotating.await {
+            match rotation.await {
                 Err(CallError::Refused(Refusal::OutOfSequence)) if patch.expected.is_none() => {}
                 other => return Ok(other?),
             }

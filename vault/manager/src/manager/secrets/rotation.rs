@@ -36,19 +36,19 @@ impl Manager {
         );
 
         // If the secret is a JSON object, the password goes into a copy of its current fields.
-        let object = secret.current_version().filter(|current| current.form.is_object());
+        let object_version = secret.current_version().filter(|current| current.form.is_object());
         let mut has_other_user = false;
-        if let Some(current) = object {
-            let current = self.open_version(Class::Secret, secret.id, current)?;
-            let current = Plaintext::new(current.expose().to_vec());
-            has_other_user = schedule.has_other_user(&current);
-            value = schedule.next_object(&current, &value).map_err(CallError::from)?;
+        if let Some(version) = object_version {
+            let opened = self.open_version(Class::Secret, secret.id, version)?;
+            let fields = Plaintext::new(opened.expose().to_vec());
+            has_other_user = schedule.has_other_user(&fields);
+            value = schedule.next_object(&fields, &value).map_err(CallError::from)?;
         }
 
         let next = NextVersion {
             reference: secret.id.to_string(),
             value,
-            is_object: object.is_some(),
+            is_object: object_version.is_some(),
             expected: Some(secret.meta.version_index),
             expires: None,
         };

@@ -83,12 +83,12 @@ impl Manager {
 
         let state = self.read().await?.state;
         let mut missing = Vec::new();
-        let mut existing = Vec::new();
+        let mut existing_names = Vec::new();
         let mut versions = Vec::new();
         for draft in drafts {
             match state.secrets().by_name(&draft.name.folded()) {
                 Some(secret) => {
-                    existing.push(draft.name.clone());
+                    existing_names.push(draft.name.clone());
                     versions.push(restored_version(secret, draft)?);
                 }
                 None => missing.push(draft),
@@ -97,12 +97,13 @@ impl Manager {
 
         let mut restored = Vec::new();
         if !versions.is_empty() {
-            let rotating =
+            let rotation =
                 self.rotate_secrets(context.clone(), Class::Secret, versions, Readers::All, None);
-            restored.extend(existing.into_iter().zip(rotating.await?.numbers));
+            restored.extend(existing_names.into_iter().zip(rotation.await?.numbers));
         }
 
         if !missing.is_empty() {
+            // If the creation fails, the caller must learn that other secrets have already changed.
             let is_partial = !restored.is_empty();
             // A new secret starts at version 1.
             restored.extend(missing.iter().map(|draft| (draft.name.clone(), 1)));
@@ -142,7 +143,7 @@ fn decrypt_backup_secrets(
     let state = &backup.view.state;
     let cluster = backup.header.cluster;
     let mut drafts = Vec::new();
-    let mut bytes = 0;
+    let mut total_bytes = 0;
 
     for name in names {
         let secret = state.secrets().by_name(&name.folded()).ok_or_else(|| {
@@ -153,8 +154,8 @@ fn decrypt_backup_secrets(
 
         // The secrets go into the log, so they are limited like a request that contains them.
         let labels_bytes = usize::try_from(secret.labels.memory_bytes()).unwrap_or_default();
-        bytes += sealed.text.len() + name.as_str().len() + labels_bytes;
-        if bytes > REQUEST_BYTES_MAX {
+        total_bytes += sealed.text.len() + name.as_str().len() + labels_bytes;
+        if total_bytes > REQUEST_BYTES_MAX {
             return Err(invalid(format!(
                 "these secrets total more than {REQUEST_BYTES_MAX} bytes: restore fewer at a time"
             )));
@@ -162,8 +163,8 @@ fn decrypt_backup_secrets(
 
         let kind = Kind::of_values(Class::Secret);
         let context = SealContext { cluster, kind, object: secret.id, version: *number };
-        let key = backup.keyring.key(sealed.epoch);
-        let key = key.ok_or(ValueError::Epoch { epoch: sealed.epoch.0 })?;
+        let epoch = sealed.epoch;
+        let key = backup.keyring.key(epoch).ok_or(ValueError::Epoch { epoch: epoch.0 })?;
         let value = seal::open(key, &context, sealed).map_err(ValueError::from)?;
         drafts.push(new_secret_from_version(secret, version, value));
     }

@@ -25,6 +25,9 @@ use zeroize::Zeroizing;
 use super::{CertError, SignedCertificate, retry_on_conflict};
 use crate::manager::{CallError, Manager, RateLimitKind, RequestContext};
 
+/// The length of an external account's HMAC key.
+const HMAC_KEY_BYTES: usize = 32;
+
 /// The nonces that this manager has seen, by account. They keep reads from being replayed here.
 #[derive(Default)]
 pub(super) struct SeenNonces(Mutex<BTreeMap<ObjectId, SpentNonces<ACCOUNT_NONCES_KEPT>>>);
@@ -47,9 +50,10 @@ impl Manager {
         spec: &KeySpec,
         ttl_secs: u64,
     ) -> Result<(ObjectId, Zeroizing<String>), CertError> {
-        let mut bytes = Zeroizing::new(vec![0; 32]);
+        let mut bytes = Zeroizing::new(vec![0; HMAC_KEY_BYTES]);
         entropy::fill(&mut bytes);
-        // The text must not start with `-`, or clients would parse it as an option.
+        // The text must not start with `-`, or clients would parse it as an option. With the top
+        // bit cleared, the first base64url character is a letter.
         bytes[0] &= 0x7f;
 
         let create = || async {
@@ -61,9 +65,8 @@ impl Manager {
             };
             let (id, secret) = self.seal_workload_key(&state, &bytes);
             let permissions = self.permissions(&state, context);
-            let key =
-                Box::new(ExternalKey::new(id, spec, &permissions, self.wall_time(), ttl_secs)?);
-            let action = AcmeAction::CreateKey { key, secret, salt: new_id() };
+            let key = ExternalKey::new(id, spec, &permissions, self.wall_time(), ttl_secs)?;
+            let action = AcmeAction::CreateKey { key: Box::new(key), secret, salt: new_id() };
             self.act_for(context.clone(), Action::Acme(action)).await?;
             Ok(id)
         };
@@ -102,7 +105,7 @@ impl Manager {
         context: &RequestContext,
         url: &str,
         jws: &Jws,
-        is_first: bool,
+        is_first_attempt: bool,
     ) -> Result<AcmeReply, CertError> {
         let state = self.read().await?.state;
         let now = self.wall_time();
@@ -112,7 +115,7 @@ impl Manager {
         let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
 
         if let Some(existing) = &sender.account {
-            if is_first {
+            if is_first_attempt {
                 context.add_audit_note(&format!("ACME account {account}"));
                 self.signing.nonces.spend(&state, account, sender.nonce)?;
             }

@@ -70,9 +70,10 @@ impl Manager {
         let phase = current.map_or(Phase::Stable, |authority| authority.phase);
         let version = current.map_or(0, |authority| authority.version);
 
-        let new = match (change, phase) {
+        let replacement = match (change, phase) {
             (CaChange::Create, _) if current.is_some() => return Ok(None),
             (CaChange::Signer, _) if current.is_some() => self.new_signer(state)?,
+            // Without a CA, even a new signer needs a root first.
             (CaChange::Create | CaChange::Signer | CaChange::Root, _) => self.new_root(state)?,
             (CaChange::Compromised, _) => {
                 Replacement { is_immediate: true, ..self.new_root(state)? }
@@ -85,6 +86,7 @@ impl Manager {
             (CaChange::Abort, Phase::Distributing { .. }) => {
                 return Ok(Some(CertAction::Abort(version)));
             }
+            // What remains is a step of a rotation that does not fit the phase.
             (_, Phase::Stable) => return Err(wrong_phase("no root rotation is in progress")),
             (_, Phase::Distributing { .. }) => {
                 return Err(wrong_phase("the new root is not in use yet: pass --continue first"));
@@ -96,7 +98,8 @@ impl Manager {
             }
         };
 
-        Ok(Some(CertAction::Replace(Box::new(Replacement { expected: version, ..new }))))
+        let replacement = Box::new(Replacement { expected: version, ..replacement });
+        Ok(Some(CertAction::Replace(replacement)))
     }
 
     fn new_signer(&self, state: &State) -> Result<Replacement, CertError> {
@@ -124,6 +127,7 @@ impl Manager {
         let (id, key) = self.seal_workload_key(state, created.key.expose());
         let signer = parse_ca(id, root.id, created.certificate)?;
         let keys = vec![(id, key)];
+        // `ca_action` fills in the expected version.
         Ok(Replacement { expected: 0, root: None, signer, keys, is_immediate: false })
     }
 
@@ -139,6 +143,7 @@ impl Manager {
     }
 
     /// Prepares to install an operator's signing CA, along with its root if that is a new one.
+    /// `key` is `None` if the CA was issued for this cluster's pending CSR.
     fn import_ca(
         &self,
         state: &State,
@@ -167,19 +172,23 @@ impl Manager {
 
         // A chain that leads to the current root replaces only the signing CA.
         let current = state.workload().authority.as_deref().map(Authority::root);
-        let (root_id, root) = match current.filter(|root| root.certificate == imported.root) {
+        let (root_id, new_root) = match current.filter(|root| root.certificate == imported.root) {
             Some(current) => (current.id, None),
             None => {
                 let id = ObjectId::from_entropy(entropy::random());
-                (id, Some(self.cross_sign_workload_root(state, parse_ca(id, id, imported.root)?)?))
+                let root = parse_ca(id, id, imported.root)?;
+                (id, Some(self.cross_sign_workload_root(state, root)?))
             }
         };
 
+        // The signer is usable only until the first certificate in its chain expires, which may be
+        // an intermediate or the root.
         let signer = Ca {
             expiry_secs: imported.not_after_secs,
             ..parse_ca(signer_id, root_id, imported.chain)?
         };
-        Ok(Replacement { expected: 0, root, signer, keys, is_immediate: false })
+        // `ca_action` fills in the expected version.
+        Ok(Replacement { expected: 0, root: new_root, signer, keys, is_immediate: false })
     }
 
     fn verify_import(
@@ -221,7 +230,7 @@ impl Manager {
     }
 
     /// Returns a revocation list for each CA that can sign one, from this manager's own state.
-    /// Anyone may ask for them, so they are signed once per change.
+    /// Anyone may ask for them, so they are cached rather than signed for each request.
     pub async fn workload_crls(&self) -> Result<Arc<Vec<(ObjectId, Crl)>>, CertError> {
         // The signing thread owns the lock, so a caller that disconnects cannot cause more work.
         let mut cached = Arc::clone(&self.signing.crls).lock_owned().await;
@@ -229,11 +238,11 @@ impl Manager {
         let now = self.wall_time();
         let authority = require_authority(&state)?;
 
-        // The lists are reused until the CA or a revocation changes, or the hour is over.
-        let stamp =
-            [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
-        if let Some((cached_stamp, crls)) = &*cached
-            && *cached_stamp == stamp
+        // The lists are reused until the CA or a revocation changes, or the period is over.
+        let period = now.secs() / CRL_REUSE_SECS;
+        let cache_key = [authority.version, state.workload().revocation_index, period];
+        if let Some((cached_key, crls)) = &*cached
+            && *cached_key == cache_key
         {
             return Ok(Arc::clone(crls));
         }
@@ -257,7 +266,7 @@ impl Manager {
             }
 
             let crls = Arc::new(crls);
-            *cached = Some((stamp, Arc::clone(&crls)));
+            *cached = Some((cache_key, Arc::clone(&crls)));
             Ok(crls)
         })
         .await

@@ -34,7 +34,8 @@ impl SigningRates {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         // Each grant of a service and each ACME account has an allowance of its own.
-        let grant = match request.requester {
+        let grant_or_account = match request.requester {
+            // Root is exempt. Among users, only its requests have no owner.
             Requester::User if request.owner.is_empty() => return Ok(()),
             Requester::Service { grant, .. } | Requester::Task { grant, .. } => Some(grant),
             Requester::Acme { account, .. } => Some(account),
@@ -54,12 +55,14 @@ impl SigningRates {
 
         // Each certificate delays the time at which the allowance is full by its share of an hour.
         // The allowance is used up when that time is an hour away.
-        let at_ns = full_at_ns.entry((profile.clone(), requester.clone(), grant)).or_default();
+        let key = (profile.clone(), requester.clone(), grant_or_account);
+        let at_ns = full_at_ns.entry(key).or_default();
         *at_ns = refill(*at_ns, now_ns);
         let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));
         if next_ns > now_ns + HOUR_NS {
             return Err(RefusalKind::Full.with_message(format!(
-                "{requester} has reached the limit of {per_hour} certificates per hour: try again later, or raise --per-hour in profile {profile}"
+                "{requester} has reached the limit of {per_hour} certificates per hour: try again \
+                 later, or raise --per-hour in profile {profile}"
             )));
         }
 

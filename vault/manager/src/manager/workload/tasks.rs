@@ -96,14 +96,16 @@ impl Manager {
             state.plan_task_certificate(node, params, self.wall_time().secs())
         };
         let mut state = self.workload_view().await?.state;
-        let mut leaf = None;
+        let mut signed_leaf = None;
+
         match plan(&state, &params)? {
             TaskCertificatePlan::Sign(request) => {
                 let _permit = self.acquire_team_permit(&request).await;
                 let csr = Csr::parse(&params.csr).map_err(invalid)?;
                 let signed = self.sign_certificate(&state, &request, &csr.key)?;
+                // Treat the new certificate as the task's own, so that the final plan keeps it.
                 params.held = Some(signed.record.serial);
-                leaf = Some(signed.leaf);
+                signed_leaf = Some(signed.leaf);
                 state = self.commit(CertAction::Record(Box::new(signed.record), None)).await?;
             }
             TaskCertificatePlan::Generate(request, _) => {
@@ -123,7 +125,7 @@ impl Manager {
         }
 
         // Plan again, so that the response is valid as of the revision that it carries.
-        self.respond(&state, plan(&state, &params)?, leaf.as_deref())
+        self.respond(&state, plan(&state, &params)?, signed_leaf.as_deref())
     }
 
     async fn acquire_team_permit(
