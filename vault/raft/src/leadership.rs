@@ -61,17 +61,18 @@ pub(super) async fn step_down_on_disk_hang(
     mut disk: watch::Receiver<DiskState>,
     peers: Peers,
 ) {
+    let is_hung = |state: &DiskState| matches!(state, DiskState::Hangs { .. });
     loop {
-        if disk.wait_for(|state| matches!(state, DiskState::Hangs { .. })).await.is_err() {
+        if disk.wait_for(is_hung).await.is_err() {
             return;
         }
 
-        while matches!(*disk.borrow(), DiskState::Hangs { .. }) && is_current_leader(&raft) {
+        while is_hung(&disk.borrow()) && is_current_leader(&raft) {
             let candidates = candidates(&raft, &peers.followers, &[]);
             let next = successor(&candidates);
             let fitness = next.and_then(|next| next.fitness);
             if fitness.is_some_and(|fitness| !fitness.has_responsive_disk) {
-                // No voter would do better.
+                // The best successor's disk is unresponsive too, so keep leading for now.
                 sleep(RETRY_DELAY).await;
             } else if !hand_over(&raft, &peers, next, ElectionReason::HungDisk).await {
                 // No reachable manager accepted the transfer. Stop the heartbeats to force an
@@ -82,7 +83,7 @@ pub(super) async fn step_down_on_disk_hang(
         }
 
         // Heartbeats stay off until the disk recovers, even if this manager no longer leads.
-        if disk.wait_for(|state| !matches!(state, DiskState::Hangs { .. })).await.is_err() {
+        if disk.wait_for(|state| !is_hung(state)).await.is_err() {
             return;
         }
         raft.runtime_config().heartbeat(true);

@@ -149,7 +149,7 @@ pub(super) struct Machine {
 type NewestSnapshot = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 
 impl Machine {
-    /// Loads the newest snapshot, if there is one.
+    /// Removes leftover drafts, and loads the newest snapshot. Without one, the state is empty.
     pub(super) fn restore(context: SnapshotContext) -> Result<Self, RestoreError> {
         let names = context.folder.names().map_err(io_error("the directory"))?;
         // A draft is left over from a write or a transfer that was interrupted.
@@ -159,12 +159,13 @@ impl Machine {
         // Flush the snapshot's directory entry: its writer may have crashed before doing so.
         context.folder.flush().map_err(io_error("the directory"))?;
 
-        let newest = names.into_iter().rfind(|name| name.ends_with(SNAPSHOT_SUFFIX));
+        // The names are sorted, and the newest snapshot's sorts last.
+        let newest_name = names.into_iter().rfind(|name| name.ends_with(SNAPSHOT_SUFFIX));
         let mut view = View::default();
         let mut snapshot = None;
-        if let Some(name) = newest {
-            view =
-                read_view(&name, context.folder.as_ref(), &context.keys.ring(), context.cluster)?;
+        if let Some(name) = newest_name {
+            let ring = context.keys.ring();
+            view = read_view(&name, context.folder.as_ref(), &ring, context.cluster)?;
             snapshot = Some((view.meta(), SnapshotFile::stored(&context.folder, name)));
         }
 
@@ -314,7 +315,8 @@ impl View {
             push_latest(&mut self.term_starts, id);
         }
 
-        if self.first_commands.last().is_none_or(|first| first.id.committed_leader_id() != leader)
+        let last_recorded = self.first_commands.last();
+        if last_recorded.is_none_or(|command| command.id.committed_leader_id() != leader)
             && let Some(command) = StampedId::of(&entry)
         {
             push_latest(&mut self.first_commands, command);
@@ -406,9 +408,10 @@ impl AuditDraft {
         let issued: Vec<_> = state.issued().since(self.issued_before).cloned().collect();
         let is_refused = matches!(outcome, Outcome::Refused(_));
 
-        let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
-        let canary = changes.find(|change| change.attribute == Change::CANARY);
-        if let Some(change) = canary {
+        // If the command changed a canary, record its new status and any author found by `new`.
+        let mut first_changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
+        let canary_change = first_changes.find(|change| change.attribute == Change::CANARY);
+        if let Some(change) = canary_change {
             let attribution = attribution.get_or_insert_default();
             attribution.detail = format!("canary {}", change.new);
             if let Some(author) = self.canary_author {
@@ -428,12 +431,14 @@ impl AuditDraft {
             let kind = match *audit_kind {
                 _ if is_refused => ClusterAction::Other,
                 Some(kind) => kind,
-                None if canary.is_some() => ClusterAction::Canary,
+                None if canary_change.is_some() => ClusterAction::Canary,
                 None if !issued.is_empty() => ClusterAction::CertificateIssued,
                 None => ClusterAction::Other,
             };
             actor.call = kind.number();
         }
+
+        // Only the state after an activation or a rollback shows which versions it selected.
         if self.activates && !is_refused {
             versions = touched.iter().map(|id| activated_version(state, *id)).collect();
         }
@@ -498,9 +503,9 @@ impl RaftStateMachine<Types> for Machine {
     {
         let mut responses = Vec::new();
         let mut effects = ApplyEffects::default();
-        let mut last = None;
+        let mut last_index = None;
         while let Some((entry, responder)) = entries.try_next().await? {
-            last = Some(entry.log_id.index());
+            last_index = Some(entry.log_id.index());
             let compares_states = matches!(&entry.payload, EntryPayload::Normal(proposal)
                 if proposal.0.action.compares_states());
             let outcome = self.apply_any(entry, &mut effects).await?;
@@ -514,8 +519,8 @@ impl RaftStateMachine<Types> for Machine {
         }
 
         self.context.audit.record_applied(effects.audited);
-        if let Some(last) = last {
-            self.events.push(last, effects.events);
+        if let Some(index) = last_index {
+            self.events.push(index, effects.events);
         }
 
         for (responder, response) in responses {
@@ -550,10 +555,10 @@ impl RaftStateMachine<Types> for Machine {
             return Err(io::Error::other("the snapshot does not match its metadata"));
         }
 
-        let name = snapshot_name(&view);
         // Make the file durable under its final name before anything relies on it.
-        dir::replace(self.context.folder.as_ref(), &name, &dir.read(&received_name)?)?;
-        let stored = SnapshotFile::stored(&self.context.folder, name);
+        let final_name = snapshot_name(&view);
+        dir::replace(self.context.folder.as_ref(), &final_name, &dir.read(&received_name)?)?;
+        let stored = SnapshotFile::stored(&self.context.folder, final_name);
         *self.newest.lock() = Some((meta.clone(), stored));
 
         // The events before the snapshot are unknown here, so the event ring starts over.
@@ -657,11 +662,7 @@ pub(super) fn push_records(
     let mut count = 0;
     let records = codec::snapshot_records(&view.state);
     #[cfg(feature = "planted")]
-    let records: Box<dyn Iterator<Item = Record> + '_> = if on(Bug::SnapshotOmitsNewest) {
-        Box::new(without_newest(records.collect()).into_iter())
-    } else {
-        Box::new(records)
-    };
+    let records = omit_newest_if_planted(records);
     for record in records {
         push(record)?;
         count += 1;
@@ -672,14 +673,21 @@ pub(super) fn push_records(
 
 /// Drops the newest value, to implement the planted bug `SnapshotOmitsNewest`.
 #[cfg(feature = "planted")]
-fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
+fn omit_newest_if_planted<'a>(
+    records: impl Iterator<Item = Record> + 'a,
+) -> Box<dyn Iterator<Item = Record> + 'a> {
+    if !on(Bug::SnapshotOmitsNewest) {
+        return Box::new(records);
+    }
+
+    let mut records: Vec<_> = records.collect();
     let version_index = |record: &Record| match record {
         Record::Value(value) => value.meta.as_ref().map(|meta| meta.version_index),
         _ => None,
     };
     let newest = records.iter().filter_map(version_index).max();
     records.retain(|record| newest.is_none() || version_index(record) != newest);
-    records
+    Box::new(records.into_iter())
 }
 
 /// Reads a snapshot. Fails if it is incomplete or any record is invalid.

@@ -255,8 +255,11 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     // During a change there are two sets of voters: the old one and the new one.
-    let old_voters = membership.get_joint_config().first().cloned().unwrap_or_default();
-    let new_voters = membership.get_joint_config().last().cloned().unwrap_or_default();
+    let voter_sets = membership.get_joint_config();
+    let old_voters = voter_sets.first().cloned().unwrap_or_default();
+    let new_voters = voter_sets.last().cloned().unwrap_or_default();
+
+    // Only a leader has these two metrics.
     let heartbeats = metrics.heartbeat.clone().unwrap_or_default();
     let last_ack = |id: &u64| heartbeats.get(id).copied().flatten();
     let matched = metrics.replication.clone().unwrap_or_default();
@@ -269,7 +272,8 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         is_voter: voters.contains(id),
         is_losing_vote: voters.contains(id) && !new_voters.contains(id),
         is_gaining_vote: voters.contains(id) && !old_voters.contains(id),
-        matched: matched.get(id).copied().flatten().map(|id| id.index()),
+        matched: matched.get(id).copied().flatten().map(|log_id| log_id.index()),
+        // Raft does not track this, so `Consensus::raft_status` fills it in.
         stuck_millis: None,
         silent_millis: last_ack(id).map(|at| saturate::<u64>(at.elapsed().as_millis())),
     });
@@ -286,7 +290,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
             let millis = saturate::<u64>(acked_at.elapsed().as_millis());
             if is_only_voter(raft, &metrics.membership_config) { 0 } else { millis }
         }),
-        is_changing: membership.get_joint_config().len() > 1,
+        is_changing: voter_sets.len() > 1,
         membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index()),
         is_membership_committed: metrics.membership_config.log_id()
             == metrics.committed_membership_config.log_id(),
@@ -296,19 +300,20 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
 }
 
 /// Changes the membership, provided that the current membership is still the one at log index
-/// `index`.
+/// `expected_index`. Fails with `Busy` otherwise.
 pub(super) async fn change(
     raft: &Raft<Types, Machine>,
-    index: u64,
+    expected_index: u64,
     change: MemberChange,
 ) -> Result<(), MemberChangeError> {
     let current = Arc::clone(&raft.metrics().borrow_watched().membership_config);
     let mut last_membership_log_id = *current.log_id();
-    if last_membership_log_id.map(|id| id.index()) != Some(index) {
+    if last_membership_log_id.map(|id| id.index()) != Some(expected_index) {
         return Err(MemberChangeError::Busy);
     }
 
-    // A change of voters takes two entries, and the second must directly follow the first.
+    // A change of voters takes two entries: the joint membership, and then the final one. The
+    // preconditions ensure that no other membership change comes before either of them.
     if let MemberChange::SetVoters(voters) = &change
         && let Some(joint) = joint_membership(current.membership(), voters)?
     {
@@ -317,7 +322,7 @@ pub(super) async fn change(
         last_membership_log_id = Some(result.map_err(change_error)?.log_id);
     }
 
-    let change = match change {
+    let raft_change = match change {
         MemberChange::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
         MemberChange::SetMember(member) => {
             ChangeMembers::SetNodes(BTreeMap::from([(member.raft_id, Member::from(member))]))
@@ -326,7 +331,7 @@ pub(super) async fn change(
     };
     let preconditions = [Precondition::LastMembershipLogId { last_membership_log_id }];
     let keeps_removed_voters = false;
-    let result = raft.change_membership_if(change, keeps_removed_voters, preconditions).await;
+    let result = raft.change_membership_if(raft_change, keeps_removed_voters, preconditions).await;
     result.map(drop).map_err(change_error)
 }
 

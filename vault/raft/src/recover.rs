@@ -49,7 +49,8 @@ pub struct SalvagedState {
 }
 
 impl Store {
-    /// Reads the newest snapshot and all of the log.
+    /// Rebuilds the state from the newest snapshot and all the log entries after it, and adds those
+    /// entries to the audit log.
     pub async fn salvage(self) -> Result<SalvagedState, StartError> {
         let Self { cluster, keys, log_key, log_location, log_options, snapshot_dir, audit } = self;
         let context = SnapshotContext { folder: snapshot_dir, keys, audit: audit.clone(), cluster };
@@ -73,14 +74,14 @@ impl Store {
 
         let vote = log.read_vote().await.map_err(StartError::Salvage)?;
         let view = machine.views().borrow().clone();
-        let term = view.applied.map_or(0, |id| id.committed_leader_id().term);
+        let last_term = view.applied.map_or(0, |id| id.committed_leader_id().term);
         let members = view.membership.membership().nodes();
         Ok(SalvagedState {
-            term,
+            term: last_term,
             last_index: view.applied_index(),
             at: view.state.clock(),
             members: members.map(|(_, member)| member.node_id.clone()).collect(),
-            vote_term: vote.map_or(0, |vote| vote.leader_id.term).max(term),
+            vote_term: vote.map_or(0, |vote| vote.leader_id.term).max(last_term),
             view,
         })
     }

@@ -108,7 +108,7 @@ impl LogStore {
             cache.vote = None;
         }
 
-        // These entries are already on disk. Real appends are numbered from 1.
+        // Appends are numbered from 1, so 0 marks these entries as already flushed.
         for (position, bytes) in recovered.entries {
             let entry = decode_entry(position, &bytes)?;
             cache.push(CachedEntry { entry, bytes: bytes.len(), append: 0 });
@@ -193,15 +193,15 @@ impl LogStore {
     }
 
     /// Reads a range of entries from the cache or the disk. Returns at most `bytes_max` bytes,
-    /// unless a single entry is larger.
+    /// unless a single entry is larger. `usize::MAX` means that there is no limit.
     async fn range(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let (from_disk, cached) = self.0.cache.lock().range(range, bytes_max);
-        if from_disk.is_empty() {
+        let (uncached_range, cached) = self.0.cache.lock().range(range, bytes_max);
+        if uncached_range.is_empty() {
             return Ok(cached);
         }
 
         let reader = self.0.reader.clone();
-        let disk_range = from_disk.clone();
+        let disk_range = uncached_range.clone();
         let read = simulation::blocking(move || {
             let mut entries = Vec::new();
             for (position, bytes) in reader.read(disk_range, bytes_max)? {
@@ -211,9 +211,10 @@ impl LogStore {
         });
         let mut entries = read.await??;
 
-        // Append the cached entries only if the read is unlimited and the disk read was complete.
-        // Otherwise, the caller requests the rest later.
-        let is_complete = saturate::<u64>(entries.len()) == from_disk.end - from_disk.start;
+        // The cached entries could exceed a limit, or leave a gap after an incomplete read. In both
+        // cases, the caller requests them later.
+        let requested_count = uncached_range.end - uncached_range.start;
+        let is_complete = saturate::<u64>(entries.len()) == requested_count;
         if bytes_max == usize::MAX && is_complete {
             entries.extend(cached);
         }
@@ -312,13 +313,13 @@ impl RaftLogStorage<Types> for LogStore {
 
         // Number this append, so that its entries stay cached until they can be read from disk.
         cache.appends += 1;
-        let append = cache.appends;
+        let append_number = cache.appends;
         for entry in entries {
             let payload = encode_payload(&entry.payload);
             let bytes = payload.len();
             self.0.appended.fetch_add(saturate(bytes), Ordering::Relaxed);
             records.push(Record::Entry(position(&entry.log_id), payload));
-            cache.append(CachedEntry { entry, bytes, append });
+            cache.append(CachedEntry { entry, bytes, append: append_number });
         }
         cache.trim(self.0.flushed.load(Ordering::Relaxed));
         drop(cache);
@@ -326,7 +327,7 @@ impl RaftLogStorage<Types> for LogStore {
         let flushed = Arc::clone(&self.0.flushed);
         let on_flush = Box::new(move |result: io::Result<()>| {
             if result.is_ok() {
-                flushed.fetch_max(append, Ordering::Relaxed);
+                flushed.fetch_max(append_number, Ordering::Relaxed);
             }
             callback.io_completed(result);
         });

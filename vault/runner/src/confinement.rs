@@ -19,8 +19,10 @@ pub use group::Group;
 pub(super) use group::{GroupError, Setting};
 use hierarchy::{Controller, Hierarchy};
 
-/// The kernel scheduler's default period, in microseconds. The smallest quota is 1% of it.
+/// The kernel scheduler's default period, in microseconds.
 const CPU_PERIOD_US: u64 = 100_000;
+/// The smallest CPU quota that the kernel accepts, in microseconds.
+const CPU_QUOTA_MIN_US: u64 = 1_000;
 /// The kernel's maximum number of process IDs.
 const PIDS_MAX: u64 = 1 << 22;
 
@@ -94,7 +96,8 @@ impl Confiner {
         self.hierarchies.iter().any(|hierarchy| hierarchy.controllers.contains(&controller))
     }
 
-    /// Warns about the limits that tasks will not have.
+    /// Warns about each restriction that this machine cannot enforce, and logs the combined memory
+    /// limit if it can.
     pub fn log_capabilities(&self) {
         if !self.has_seccomp {
             tracing::warn!(
@@ -106,8 +109,10 @@ impl Confiner {
         let missing: Vec<_> = missing.map(Controller::kernel_name).collect();
         if !missing.is_empty() {
             tracing::warn!(
-                hint = "run cofferd as its systemd service, which sets Delegate=yes, or with: systemd-run [--user] --scope -p Delegate=yes cofferd",
-                "tasks are not limited by these cgroup controllers, which were not delegated to cofferd: {}",
+                hint = "run cofferd as its systemd service, which sets Delegate=yes, or with: \
+                        systemd-run [--user] --scope -p Delegate=yes cofferd",
+                "tasks are not limited by these cgroup controllers, which were not delegated to \
+                 cofferd: {}",
                 missing.join(", ")
             );
         }
@@ -134,7 +139,8 @@ impl Confiner {
         &self.reserved_ports
     }
 
-    /// Builds the confinement that applies `limits` to a task and blocks `ports`.
+    /// Builds the confinement that applies `limits` to a task and blocks `ports`. Fails if a limit
+    /// is set whose controller this machine lacks.
     pub fn confine(
         &self,
         task: &str,
@@ -155,6 +161,7 @@ impl Confiner {
         let pids = if limits.pids == 0 { TASK_PIDS_DEFAULT } else { limits.pids };
         // Add one for our init process in the task's PID namespace.
         let task_limits = Limits { pids: pids.saturating_add(1).min(PIDS_MAX), ..limits };
+        // All tasks together are limited in memory and processes, but not in CPU time.
         let shared_limits =
             Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
 
@@ -202,8 +209,9 @@ fn memory_for_tasks(total: u64) -> u64 {
 /// limit and put secrets on disk.
 fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
     let Limits { nano_cpus, memory_bytes, pids } = limits;
-    // The kernel rejects a quota below one millisecond, which is a hundredth of the period.
-    let quota_us = (nano_cpus / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_PERIOD_US / 100);
+    // The quota is the CPU time per period, so one CPU (a billion nano-CPUs) is a whole period.
+    let nano_cpus_per_us = 1_000_000_000 / CPU_PERIOD_US;
+    let quota_us = (nano_cpus / nano_cpus_per_us).max(CPU_QUOTA_MIN_US);
 
     let mut settings = Vec::new();
     for controller in &hierarchy.controllers {

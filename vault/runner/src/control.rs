@@ -94,44 +94,46 @@ impl Request {
     pub(super) fn encode(&self) -> Vec<u8> {
         let empty = wire::Empty {};
         let request = match self.clone() {
-            Self::Begin => Some(WireRequest::Begin(empty)),
-            Self::Mapped => Some(WireRequest::Mapped(empty)),
-            Self::Go => Some(WireRequest::Go(empty)),
-            Self::Signal { signal } => Some(WireRequest::Signal(signal)),
+            Self::Begin => WireRequest::Begin(empty),
+            Self::Mapped => WireRequest::Mapped(empty),
+            Self::Go => WireRequest::Go(empty),
+            Self::Signal { signal } => WireRequest::Signal(signal),
             Self::Stop { signal, grace_ms } => {
-                Some(WireRequest::Stop(wire::StopTask { signal, grace_ms }))
+                WireRequest::Stop(wire::StopTask { signal, grace_ms })
             }
-            Self::Probe { number } => Some(WireRequest::Probe(number)),
-            Self::EndProbe => Some(WireRequest::EndProbe(empty)),
+            Self::Probe { number } => WireRequest::Probe(number),
+            Self::EndProbe => WireRequest::EndProbe(empty),
             Self::Notify { number, notification } => {
                 let notification = Some(match notification {
                     Notification::Signal(signal) => WireNotification::Signal(signal),
                     Notification::HandledSignal(signal) => WireNotification::HandledSignal(signal),
                     Notification::Command(command) => WireNotification::Command(command),
                 });
-                Some(WireRequest::Notify(wire::Notify { number, notification }))
+                WireRequest::Notify(wire::Notify { number, notification })
             }
-            Self::EndNotify => Some(WireRequest::EndNotify(empty)),
-            Self::Unknown => None,
+            Self::EndNotify => WireRequest::EndNotify(empty),
+            Self::Unknown => return message::encode(&wire::LaunchRequest { request: None }),
         };
-        message::encode(&wire::LaunchRequest { request })
+        message::encode(&wire::LaunchRequest { request: Some(request) })
     }
 
     /// Decodes a request. One that only a newer daemon knows becomes `Unknown`, because a helper
     /// outlives the daemon that started it.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::LaunchRequest = message::decode(bytes)?;
-        Ok(match message.request {
-            Some(WireRequest::Begin(_)) => Self::Begin,
-            Some(WireRequest::Mapped(_)) => Self::Mapped,
-            Some(WireRequest::Go(_)) => Self::Go,
-            Some(WireRequest::Signal(signal)) => Self::Signal { signal },
-            Some(WireRequest::Stop(wire::StopTask { signal, grace_ms })) => {
+        let Some(request) = message.request else { return Ok(Self::Unknown) };
+
+        Ok(match request {
+            WireRequest::Begin(_) => Self::Begin,
+            WireRequest::Mapped(_) => Self::Mapped,
+            WireRequest::Go(_) => Self::Go,
+            WireRequest::Signal(signal) => Self::Signal { signal },
+            WireRequest::Stop(wire::StopTask { signal, grace_ms }) => {
                 Self::Stop { signal, grace_ms }
             }
-            Some(WireRequest::Probe(number)) => Self::Probe { number },
-            Some(WireRequest::EndProbe(_)) => Self::EndProbe,
-            Some(WireRequest::Notify(wire::Notify { number, notification })) => {
+            WireRequest::Probe(number) => Self::Probe { number },
+            WireRequest::EndProbe(_) => Self::EndProbe,
+            WireRequest::Notify(wire::Notify { number, notification }) => {
                 let notification = match notification {
                     Some(WireNotification::Signal(signal)) => Notification::Signal(signal),
                     Some(WireNotification::HandledSignal(signal)) => {
@@ -142,8 +144,7 @@ impl Request {
                 };
                 Self::Notify { number, notification }
             }
-            Some(WireRequest::EndNotify(_)) => Self::EndNotify,
-            None => Self::Unknown,
+            WireRequest::EndNotify(_) => Self::EndNotify,
         })
     }
 }
@@ -191,61 +192,55 @@ impl TaskEnd {
 }
 
 impl Report {
+    /// Encodes a report. The engine's warnings and errors are truncated to fit in one datagram.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let report = match self {
-            Self::MapIds { first, count } => {
-                Some(WireReport::MapIds(wire::MapIds { first: *first, count: *count }))
-            }
-            Self::Ready { init_pid } => Some(WireReport::Ready(*init_pid)),
-            Self::Started => Some(WireReport::Started(wire::Empty {})),
-            Self::Failed(Failure { step, subject, errno }) => {
-                Some(WireReport::Failed(wire::LaunchFailure {
-                    step: step.number().into(),
-                    errno: errno.raw_os_error(),
-                    subject: subject.clone(),
-                }))
-            }
-            Self::Ended(end) => Some(WireReport::Ended(end.to_message())),
-            Self::Probed { number, end } => Some(WireReport::Probed(end.to_outcome(*number))),
-            Self::Notified { number, end } => Some(WireReport::Notified(end.to_outcome(*number))),
+        let report = match self.clone() {
+            Self::MapIds { first, count } => WireReport::MapIds(wire::MapIds { first, count }),
+            Self::Ready { init_pid } => WireReport::Ready(init_pid),
+            Self::Started => WireReport::Started(wire::Empty {}),
+            Self::Failed(failure) => WireReport::Failed(wire::LaunchFailure {
+                step: failure.step.number().into(),
+                errno: failure.errno.raw_os_error(),
+                subject: failure.subject,
+            }),
+            Self::Ended(end) => WireReport::Ended(end.to_message()),
+            Self::Probed { number, end } => WireReport::Probed(end.to_outcome(number)),
+            Self::Notified { number, end } => WireReport::Notified(end.to_outcome(number)),
             Self::Created { container, warnings, check } => {
-                Some(WireReport::Created(wire::ContainerCreated {
-                    container: container.clone(),
-                    warnings: truncate(warnings),
-                    check: check.clone(),
-                }))
+                let warnings = truncate(&warnings);
+                WireReport::Created(wire::ContainerCreated { container, warnings, check })
             }
-            Self::Refused(text) => Some(WireReport::Refused(truncate(text))),
-            Self::Unknown => None,
+            Self::Refused(text) => WireReport::Refused(truncate(&text)),
+            Self::Unknown => return message::encode(&wire::LaunchReport { report: None }),
         };
-        message::encode(&wire::LaunchReport { report })
+        message::encode(&wire::LaunchReport { report: Some(report) })
     }
 
+    /// Decodes a report. One that only another version knows becomes `Unknown`.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::LaunchReport = message::decode(bytes)?;
-        Ok(match message.report {
-            Some(WireReport::MapIds(wire::MapIds { first, count })) => {
-                Self::MapIds { first, count }
-            }
-            Some(WireReport::Ready(init_pid)) => Self::Ready { init_pid },
-            Some(WireReport::Started(_)) => Self::Started,
-            Some(WireReport::Failed(wire::LaunchFailure { step, errno, subject })) => {
+        let Some(report) = message.report else { return Ok(Self::Unknown) };
+
+        Ok(match report {
+            WireReport::MapIds(wire::MapIds { first, count }) => Self::MapIds { first, count },
+            WireReport::Ready(init_pid) => Self::Ready { init_pid },
+            WireReport::Started(_) => Self::Started,
+            WireReport::Failed(wire::LaunchFailure { step, errno, subject }) => {
                 let step = u8::try_from(step).ok().and_then(LaunchStep::from_number);
-                let errno = std::io::Error::from_raw_os_error(errno);
-                Self::Failed(Failure::new(step.ok_or(DecodeError)?, &subject, errno))
+                let error = std::io::Error::from_raw_os_error(errno);
+                Self::Failed(Failure::new(step.ok_or(DecodeError)?, &subject, error))
             }
-            Some(WireReport::Ended(end)) => Self::Ended(TaskEnd::from_message(Some(end))?),
-            Some(WireReport::Probed(wire::Probed { number, end })) => {
+            WireReport::Ended(end) => Self::Ended(TaskEnd::from_message(Some(end))?),
+            WireReport::Probed(wire::Probed { number, end }) => {
                 Self::Probed { number, end: TaskEnd::from_message(end)? }
             }
-            Some(WireReport::Notified(wire::Probed { number, end })) => {
+            WireReport::Notified(wire::Probed { number, end }) => {
                 Self::Notified { number, end: TaskEnd::from_message(end)? }
             }
-            Some(WireReport::Created(wire::ContainerCreated { container, warnings, check })) => {
+            WireReport::Created(wire::ContainerCreated { container, warnings, check }) => {
                 Self::Created { container, warnings, check }
             }
-            Some(WireReport::Refused(text)) => Self::Refused(text),
-            None => Self::Unknown,
+            WireReport::Refused(text) => Self::Refused(text),
         })
     }
 }

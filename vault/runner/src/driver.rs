@@ -175,8 +175,8 @@ impl Driver {
         }
     }
 
-    /// Passes a report on to the caller. Returns the task's end if this is its last report, or the
-    /// reason that it could not run.
+    /// Handles one report from the helper. Returns how the task ended, or `None` if it has not
+    /// ended yet. Fails with the reason if the task could not run or the report is unreadable.
     fn handle_report(&mut self, message: &Message) -> Result<Option<TaskEnd>, String> {
         let report = Report::decode(&message.bytes)
             .map_err(|error| format!("helper process sent an unreadable report: {error}"))?;

@@ -105,13 +105,12 @@ impl CheckedSpec {
         if let Some(index) = spec.env.iter().position(|entry| parse_variable(entry).is_none()) {
             return Err(SpecError::BadEnvironment(index));
         }
-        if let Some(index) = spec.variables.iter().position(|variable| !is_valid_variable(variable))
-        {
+        if let Some(index) = spec.variables.iter().position(|secret| !is_valid_variable(secret)) {
             return Err(SpecError::BadVariable(index));
         }
 
-        // Mounting over the root directory would not hide anything.
         for path in &spec.hide {
+            // The root directory has no file name. Mounting over it would not hide anything.
             if !is_valid_absolute_path(path) || path.file_name().is_none() {
                 return Err(SpecError::BadPath(path.clone()));
             }
@@ -120,7 +119,8 @@ impl CheckedSpec {
             return Err(SpecError::BadPath(spec.workdir));
         }
 
-        parse_user(spec.user)?;
+        check_user(spec.user)?;
+
         let size = encode(&spec).len();
         if size > SPEC_BYTES_MAX {
             return Err(SpecError::TooLarge { size });
@@ -207,7 +207,8 @@ fn is_valid_absolute_path(path: &Path) -> bool {
     path.is_absolute() && !path.as_os_str().as_bytes().contains(&0)
 }
 
-fn parse_user(user: TaskUser) -> Result<TaskUser, SpecError> {
+/// Rejects a user that could be the host's root, and an ID range that cannot be mapped.
+fn check_user(user: TaskUser) -> Result<(), SpecError> {
     match user {
         // The kernel treats `u32::MAX` as "leave unchanged".
         TaskUser::Dynamic { uid, gid } if [0, u32::MAX].iter().any(|n| [uid, gid].contains(n)) => {
@@ -218,7 +219,7 @@ fn parse_user(user: TaskUser) -> Result<TaskUser, SpecError> {
         {
             Err(SpecError::BadBase { base })
         }
-        TaskUser::Dynamic { .. } | TaskUser::NamespacedRoot { .. } | TaskUser::Rootless => Ok(user),
+        TaskUser::Dynamic { .. } | TaskUser::NamespacedRoot { .. } | TaskUser::Rootless => Ok(()),
     }
 }
 
@@ -267,7 +268,7 @@ fn decode_group(message: wire::ControlGroup) -> Result<Group, DecodeError> {
         numbers.into_iter().map(u16::try_from).collect::<Result<_, _>>().map_err(|_| DecodeError)
     };
     Ok(Group {
-        path: path(&message.path),
+        path: path_from_bytes(&message.path),
         is_v2: message.is_v2,
         parent_settings: message.of_all.into_iter().map(setting).collect(),
         task_settings: message.of_task.into_iter().map(setting).collect(),
@@ -286,13 +287,13 @@ fn decode(bytes: &[u8]) -> Result<LaunchSpec, DecodeError> {
     Ok(LaunchSpec {
         command: message.command,
         env: message.env,
-        workdir: path(&message.workdir),
+        workdir: path_from_bytes(&message.workdir),
         user: match message.user.ok_or(DecodeError)? {
             User::Dynamic(wire::RunAs { uid, gid }) => TaskUser::Dynamic { uid, gid },
             User::NamespacedRoot(base) => TaskUser::NamespacedRoot { base },
             User::Rootless(_) => TaskUser::Rootless,
         },
-        hide: message.hide.iter().map(|bytes| path(bytes)).collect(),
+        hide: message.hide.iter().map(|bytes| path_from_bytes(bytes)).collect(),
         test: message.test,
         hostname: message.hostname,
         is_attached: message.is_attached,
@@ -308,7 +309,7 @@ fn path_bytes(path: &Path) -> Vec<u8> {
     path.as_os_str().as_bytes().to_vec()
 }
 
-fn path(bytes: &[u8]) -> PathBuf {
+fn path_from_bytes(bytes: &[u8]) -> PathBuf {
     PathBuf::from(OsStr::from_bytes(bytes))
 }
 

@@ -295,11 +295,13 @@ impl RaftNetworkV2<Types> for Peer {
 
             let mut client = peer.client(Lane::Log)?;
             let peers = peer.peers.clone();
-            // A message carries the keys only if the keyring has changed since the previous one.
+
+            // Remember what this stream has sent, so that a message repeats neither the data keys
+            // nor the outline of the log.
             let mut last_ring = Weak::new();
-            let mut last_sent = None;
+            let mut last_log_id = None;
             let messages = input.map(move |request| {
-                let message = peers.encode_streamed(&request, &mut last_sent);
+                let message = peers.encode_streamed(&request, &mut last_log_id);
                 with_new_keys(message, &peers.keys, &mut last_ring)
             });
 
@@ -347,24 +349,26 @@ impl RaftNetworkV2<Types> for Peer {
         let followers = self.peers.followers.clone();
         let target = self.target;
         let pieces = stream_snapshot(head, snapshot.snapshot.clone()).enumerate();
-        let pieces = pieces.map(move |(count, piece)| {
+        let pieces = pieces.map(move |(pieces_sent, piece)| {
             send_progress.record();
-            followers.record_snapshot_piece(target, count);
+            followers.record_snapshot_piece(target, pieces_sent);
             piece
         });
 
         let sending = client.snapshot(self.peers.envelope.request(target, pieces));
-        let response = tokio::select! {
+        let result = tokio::select! {
             closed = cancel => return Err(closed.into()),
             result = progress.idle_timeout(option.hard_ttl(), sending) => result,
         };
-        let response = response.map_err(|elapsed| unreachable(&elapsed))?.map_err(|status| {
-            // The file may be damaged. Housekeeping checks it, and replaces it if so.
-            if status.code() == Code::InvalidArgument {
-                self.peers.followers.record_rejection(target, snapshot.snapshot, status.message());
-            }
-            unreachable(&status)
-        })?;
+        let reply = result.map_err(|elapsed| unreachable(&elapsed))?;
+
+        // A rejected file may be damaged. Housekeeping checks it, and replaces it if so.
+        if let Err(status) = &reply
+            && status.code() == Code::InvalidArgument
+        {
+            self.peers.followers.record_rejection(target, snapshot.snapshot, status.message());
+        }
+        let response = reply.map_err(|status| unreachable(&status))?;
 
         let vote = wire::decode_vote(response.into_inner().vote);
         let vote = vote.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;

@@ -73,6 +73,12 @@ fn raft_stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
+/// Returns whether a planted bug admits callers that are no longer Raft members.
+#[cfg(feature = "planted")]
+fn trusts_former_members() -> bool {
+    planted::on(Bug::RemovedMemberTrusted) || planted::on(Bug::DemotedMemberTrusted)
+}
+
 impl RpcHandler {
     /// Returns the caller, provided that it is the member that it claims to be.
     fn authenticate<T>(&self, request: &Request<T>) -> Result<Sender, Status> {
@@ -94,28 +100,21 @@ impl RpcHandler {
         self.peers.conflict.require_none()?;
         match self.peers.dialer.peer_by_key(sender.key) {
             #[cfg(feature = "planted")]
-            Some((id, _))
-                if planted::on(Bug::DemotedVoterRejected)
-                    && self
-                        .peers
-                        .views
-                        .borrow()
-                        .state
-                        .node(id)
-                        .is_some_and(|node| node.raft_peer.demotion.is_some()) =>
-            {
+            Some((id, _)) if planted::on(Bug::DemotedVoterRejected) && self.is_demoted(id) => {
                 Err(Status::permission_denied("the caller was demoted"))
             }
             Some((id, raft_id)) if raft_id == sender.raft_id => Ok(Some(id)),
             #[cfg(feature = "planted")]
-            _ if planted::on(Bug::RemovedMemberTrusted)
-                || planted::on(Bug::DemotedMemberTrusted) =>
-            {
-                Ok(None)
-            }
+            _ if trusts_former_members() => Ok(None),
             Some(_) => Err(Status::permission_denied("the peer key belongs to another manager")),
             None => Err(Status::permission_denied("the caller is not a member of Raft")),
         }
+    }
+
+    #[cfg(feature = "planted")]
+    fn is_demoted(&self, id: NodeId) -> bool {
+        let view = self.peers.views.borrow();
+        view.state.node(id).is_some_and(|node| node.raft_peer.demotion.is_some())
     }
 
     /// Stores the data keys that the leader sent with entries or a snapshot, and flushes them to
@@ -302,12 +301,16 @@ impl RaftCalls for RpcHandler {
         check_vote_owner(from, head.vote.as_ref())?;
         let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::decode_meta(head).map_err(decode_error)?;
-        let ids = &[meta.last_log_id, *meta.last_membership.log_id()];
-        let leader = LeaderLog::from_ids(vote, ids);
-        self.peers.conflict.check(&self.raft, &self.peers.log, &self.peers.views, leader).await?;
+
+        // Check for a conflict with the leader's log before storing anything that it sent.
+        let Peers { conflict, log, views, .. } = &self.peers;
+        let header_ids = &[meta.last_log_id, *meta.last_membership.log_id()];
+        conflict.check(&self.raft, log, views, LeaderLog::from_ids(vote, header_ids)).await?;
 
         // The snapshot is encrypted, so it can only be read once its keys have been stored.
         self.store_keys(keys).await?;
+
+        // The guard removes the file if the transfer or a later check fails.
         let name = format!("incoming-{:016x}{DRAFT_SUFFIX}", u64::from_le_bytes(entropy::random()));
         let draft = DraftFile::new(&self.snapshots, name.clone());
         self.receive_pieces(&name, &mut pieces).await?;
@@ -320,12 +323,12 @@ impl RaftCalls for RpcHandler {
         }
 
         // Check for a conflict again, because the contents reveal more of the leader's log.
-        let leader = LeaderLog {
+        let leader_log = LeaderLog {
             term_bounds: &view.term_bounds(),
             earlier_commands: &view.first_commands,
-            ..LeaderLog::from_ids(vote, ids)
+            ..LeaderLog::from_ids(vote, header_ids)
         };
-        self.peers.conflict.check(&self.raft, &self.peers.log, &self.peers.views, leader).await?;
+        conflict.check(&self.raft, log, views, leader_log).await?;
 
         let folder = Arc::clone(&self.snapshots);
         let file = SnapshotFile { folder, name, draft: Some(draft), view: Some(Box::new(view)) };
@@ -368,7 +371,8 @@ impl RaftCalls for RpcHandler {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
-        let from = self.require_member(self.authenticate(&request)?)?;
+        let sender = self.authenticate(&request)?;
+        let proposer = self.require_member(sender)?;
         let Some(command) = request.into_inner().command else {
             return Err(Status::invalid_argument("the request contains no command"));
         };
@@ -376,25 +380,26 @@ impl RaftCalls for RpcHandler {
             codec::command_from(command, Level::max_supported()).map_err(decode_error)?;
 
         let is_member = |id| self.peers.dialer.members().iter().any(|member| member.raft_id == id);
-        if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
+        if proposer.is_some_and(|node| !command.action.may_come_from(node, is_member)) {
             return Err(Status::permission_denied("this manager may not propose that change"));
         }
 
-        // A command from an earlier era keeps that era, because its dates are no longer right.
+        // Stamp the command with the leader's time. A command from another era of the cluster's
+        // clock is left as it is, because the dates in it are no longer right.
         let times = self.stamps.times();
         if command.era == times.era {
             command.at = times.stamp;
         }
 
         #[cfg(feature = "planted")]
-        let from = match &command.actor {
+        let proposer = match &command.actor {
             Some(actor) if planted::on(Bug::ForwardedCallerTrusted) => actor.node,
-            _ => from,
+            _ => proposer,
         };
         if let Some(actor) = &mut command.actor {
             // Record which manager forwarded the command, because the rest of the caller's identity
             // comes from that manager and cannot be verified here.
-            actor.node = from;
+            actor.node = proposer;
         }
 
         let result = self.batcher.write(Proposal(Arc::new(command))).await;

@@ -62,7 +62,8 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
 }
 
 /// Finds the mount for one line of `/proc/self/cgroup`, which is `ID:CONTROLLERS:PATH`. The v2
-/// hierarchy's line lists no controllers.
+/// hierarchy's line lists no controllers. Returns `None` if the line is malformed, names only
+/// controllers that Coffer does not use, or has no mount that contains its group.
 fn parse_group(line: &str, mounts: &str) -> Option<Hierarchy> {
     let (_id, rest) = line.split_once(':')?;
     let (names, group) = rest.split_once(':')?;
@@ -71,8 +72,8 @@ fn parse_group(line: &str, mounts: &str) -> Option<Hierarchy> {
 
     // A mount is `ID PARENT DEVICE ROOT MOUNT_POINT ... - TYPE SOURCE OPTIONS`. Later mounts hide
     // earlier ones.
-    for (mount_info, kind) in mounts.lines().rev().filter_map(|line| line.split_once(" - ")) {
-        let is_match = match kind.split(' ').collect::<Vec<_>>()[..] {
+    for (mount_info, fs_info) in mounts.lines().rev().filter_map(|line| line.split_once(" - ")) {
+        let is_match = match fs_info.split(' ').collect::<Vec<_>>()[..] {
             ["cgroup2", ..] => is_v2,
             ["cgroup", _, options] => {
                 !controllers.is_empty() && Controller::parse_list(options) == controllers
@@ -99,15 +100,17 @@ fn parse_group(line: &str, mounts: &str) -> Option<Hierarchy> {
 }
 
 impl Hierarchy {
-    /// Detects which features work in this hierarchy. Returns `None` if none do.
+    /// Detects which features work in this hierarchy, and returns `None` if none do. `name` is the
+    /// name of the tasks' parent group. On cgroup v2, this also enables the controllers, which may
+    /// move the daemon into a child group.
     fn detect_features(mut self, name: &str) -> Option<Self> {
         // Check for a file that only cgroups have, because another mount may hide this one.
         fs::metadata(self.base.join("cgroup.procs")).ok()?;
 
         let parent = self.base.join(name);
         let probe = parent.join("probe");
-        // Remove groups left by helpers that were killed. The kernel keeps any that are still in
-        // use.
+
+        // Remove groups left by helpers that were killed. The kernel keeps any that are in use.
         for group in fs::read_dir(&parent).into_iter().flatten().flatten() {
             fs::remove_dir(group.path()).ok();
         }
@@ -117,6 +120,7 @@ impl Hierarchy {
         self.closes_ports = self.is_v2 && block_ports(&probe, &[], &[]).is_ok();
         fs::remove_dir(probe).and_then(|()| fs::remove_dir(parent)).ok();
 
+        // A v2 group lists its controllers in a file. Tasks can only use them once delegated.
         if self.is_v2 {
             let available = fs::read_to_string(self.base.join("cgroup.controllers"));
             self.controllers = Controller::parse_list(&available.unwrap_or_default());

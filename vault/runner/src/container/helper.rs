@@ -111,11 +111,12 @@ async fn run_container(
     if plan.test.is_empty() {
         plan.test = health_check_command(&check);
     }
-    let check = if check.is_null() { String::new() } else { check.to_string() };
-    let report = Report::Created { container: container.clone(), warnings, check };
+
+    let check_json = if check.is_null() { String::new() } else { check.to_string() };
+    let report = Report::Created { container: container.clone(), warnings, check: check_json };
     daemon.send(&report.encode()).await.ok();
 
-    // The daemon first has to admit the container to its files.
+    // Wait for `Go`, which the daemon sends once the container may read the task's files.
     let Ok(Some(message)) = daemon.receive().await else { return Ok(None) };
     if Request::decode(&message.bytes) != Ok(Request::Go) {
         return Ok(None);
@@ -151,7 +152,8 @@ struct CreatedContainer {
     staged: StagedMounts,
 }
 
-/// Creates the container, with its files staged where the engine can mount them.
+/// Creates the container, with its files staged where the engine can mount them. `registry` holds
+/// the credentials for pulling the image.
 async fn create(
     engine: &Engine,
     plan: &Plan,
@@ -159,11 +161,10 @@ async fn create(
     mounts: TaskMounts,
 ) -> Result<CreatedContainer, HelperError> {
     let image = inspect_or_pull(engine, plan, registry).await?;
-    let mut check =
-        if plan.uses_image_test { image["Config"]["Healthcheck"].clone() } else { Value::Null };
 
     // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
+
     let engine_pid = engine.local.server_pid().await?.ok_or(LocalError::Missing("a process"))?;
     let staged =
         StagedMounts::new(engine_pid, &plan.staging_dir, mounts).map_err(HelperError::Mount)?;
@@ -182,7 +183,9 @@ async fn create(
     let warnings = response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let mut warnings = warnings.collect::<Vec<_>>();
 
-    // The check has to fit in one report to the daemon.
+    // The image's health check has to fit in one report to the daemon.
+    let mut check =
+        if plan.uses_image_test { image["Config"]["Healthcheck"].clone() } else { Value::Null };
     if check.to_string().len() > CHECK_BYTES_MAX {
         warnings.push("the image's health check is too long to be used");
         check = Value::Null;
@@ -242,12 +245,14 @@ impl RunningContainer<'_> {
         let mut exit = pin!(wait_for_exit(engine, id));
 
         let code = loop {
+            // `select!` evaluates the deadline even if its branch is disabled.
+            let deadline = self.kill_at.unwrap_or_else(Instant::now);
             tokio::select! {
                 code = &mut exit => break code?,
-                () = sleep_until(self.kill_at.unwrap_or_else(Instant::now)), if self.kill_at.is_some() => {
+                () = sleep_until(deadline), if self.kill_at.is_some() => {
                     // Retry if the engine is temporarily unavailable.
-                    let is_killed = engine.signal(id, KILL).await.is_ok();
-                    self.kill_at = if is_killed { None } else { Some(Instant::now() + RETRY_DELAY) };
+                    let has_failed = engine.signal(id, KILL).await.is_err();
+                    self.kill_at = has_failed.then(|| Instant::now() + RETRY_DELAY);
                 }
                 message = daemon.receive() => {
                     let Ok(Some(message)) = message else { return Ok(None) };
@@ -285,6 +290,7 @@ impl RunningContainer<'_> {
             }
             Request::EndNotify => drop(kill_exec(engine, id, self.notify_exec.take()).await),
             Request::Unknown => {}
+            // These are only valid during startup.
             Request::Begin | Request::Mapped | Request::Go => return Err(HelperError::Message),
         }
         Ok(())

@@ -22,6 +22,8 @@ pub fn monitor_engine(engine: Option<Engine>) -> watch::Receiver<Option<Timestam
     receiver
 }
 
+/// Pings the engine until all receivers are dropped. Publishes when it went silent, or `None` once
+/// it responds again.
 async fn ping_loop(engine: Engine, silent_since: watch::Sender<Option<Timestamp>>) {
     let mut last_response = None::<Instant>;
     loop {
@@ -43,7 +45,8 @@ async fn ping_loop(engine: Engine, silent_since: watch::Sender<Option<Timestamp>
                 let error = coffer_os::error_chain::chain(&error);
                 tracing::warn!(
                     error,
-                    "the Docker Engine is not responding: this node accepts no containers until it recovers"
+                    "the Docker Engine is not responding: this node accepts no containers until \
+                     it recovers"
                 );
 
                 // The silence began with the last response, not with this failure.

@@ -73,8 +73,8 @@ pub enum BridgeError {
 }
 
 impl Engine {
-    /// Creates a bridge unless it already exists. Concurrent calls could create two with the same
-    /// name.
+    /// Creates a bridge unless it already exists. The caller must serialize its calls, because
+    /// concurrent ones could create two bridges with the same name.
     pub async fn create_bridge(
         &self,
         name: &str,
@@ -105,11 +105,8 @@ impl Engine {
             "IPAM": {"Driver": "default", "Config": [{"Subnet": subnet}]},
             "Labels": {NETWORK_LABEL: node_id},
         });
-        self.local
-            .call(Method::POST, "/networks/create", Some(body))
-            .await
-            .map_err(engine_error)?;
-        Ok(())
+        let result = self.local.call(Method::POST, "/networks/create", Some(body)).await;
+        result.map(drop).map_err(engine_error)
     }
 
     /// Attaches a container to an additional network before it starts.

@@ -112,16 +112,17 @@ fn build_create_request(spec: &ContainerSpec, has_configs: bool) -> Value {
         _ => Map::new(),
     };
 
-    let mut host = body.remove("HostConfig").unwrap_or_else(|| json!({}));
+    // Mount the task's secrets and configs in addition to the mounts in its settings.
+    let mut host_config = body.remove("HostConfig").unwrap_or_else(|| json!({}));
     let [secrets, configs] = Plan::staged_paths(&spec.staging_dir);
     let mut mounts = vec![read_only_bind(&secrets, SECRETS)];
     if has_configs {
         mounts.push(read_only_bind(&configs, CONFIGS));
     }
-    mounts.extend(host["Mounts"].as_array().into_iter().flatten().cloned());
-    host["Mounts"] = mounts.into();
-    host["RestartPolicy"] = json!({"Name": "no"});
-    body.insert("HostConfig".to_owned(), host);
+    mounts.extend(host_config["Mounts"].as_array().into_iter().flatten().cloned());
+    host_config["Mounts"] = mounts.into();
+    host_config["RestartPolicy"] = json!({"Name": "no"});
+    body.insert("HostConfig".to_owned(), host_config);
 
     let (repository, tag) = &spec.image;
     body.insert("Image".to_owned(), image_name(repository, tag).into());

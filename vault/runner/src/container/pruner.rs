@@ -26,9 +26,9 @@ impl Pruner {
     /// Appends the next part of the document to `output`, without the values that are too large.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         for &byte in bytes {
-            // At the depth of the properties, a colon begins a value, and a comma or brace ends it.
-            let is_between_properties = !self.is_in_string && self.depth == self.property_depth;
-            if is_between_properties && matches!(byte, b',' | b'}') {
+            // At the properties' depth, a colon begins a value, and a comma or brace ends it.
+            let is_at_property_depth = !self.is_in_string && self.depth == self.property_depth;
+            if is_at_property_depth && matches!(byte, b',' | b'}') {
                 self.value_start = None;
                 self.is_dropping = false;
             }
@@ -40,7 +40,7 @@ impl Pruner {
             }
 
             self.output.push(byte);
-            if is_between_properties && byte == b':' {
+            if is_at_property_depth && byte == b':' {
                 self.value_start = Some(self.output.len());
             }
             if let Some(start) = self.value_start

@@ -46,7 +46,8 @@ pub(super) fn run() -> ExitCode {
     }
 }
 
-/// Confines this process, and starts the command. Returns `None` if the helper exits first.
+/// Confines this process, and starts the command. Returns the spec and the command's PID, or `None`
+/// if the helper exits first.
 fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     reset_inherited_state()?;
     let Some(Begin { spec, secrets, configs, input }) = receive_spec()? else { return Ok(None) };
@@ -78,8 +79,9 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     if !wait_for_request(&Request::Go)? {
         return Ok(None);
     }
-    let command = start(&spec, input)?;
-    Ok(Some((spec, command)))
+
+    let command_pid = start(&spec, input)?;
+    Ok(Some((spec, command_pid)))
 }
 
 /// Waits for the helper's next request, which must be `expected`. Returns `false` if the helper is
@@ -233,8 +235,8 @@ impl<'a> Reaper<'a> {
             let has_request = poll_fds.get(1).is_some_and(|fd| !fd.revents().is_empty());
             drop(poll_fds);
 
-            // Discard one signal record, which has 128 bytes. `wait` provides the same information.
-            rustix::io::read(&self.sigchld_fd, &mut [0; 128]).ok();
+            // Discard one signal record. `reap` gets the same information from `wait`.
+            rustix::io::read(&self.sigchld_fd, &mut [0; size_of::<libc::signalfd_siginfo>()]).ok();
             if has_request {
                 is_connected = self.handle_request();
             }
@@ -245,6 +247,7 @@ impl<'a> Reaper<'a> {
             wait_for_other_writers().ok();
         }
 
+        // As in a shell, a signal is reported as 128 plus its number.
         let code = match end {
             TaskEnd::Exited(code) => code,
             TaskEnd::Signalled(signal) => signal.saturating_add(128),

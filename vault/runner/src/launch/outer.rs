@@ -38,19 +38,20 @@ pub(super) fn run() -> ExitCode {
 
 /// Runs the task in its control groups, removes them, and reports how it ended.
 fn run_task() -> Result<(), Failure> {
-    let (mut begin, spec) = receive_begin()?;
+    let (mut message, spec) = receive_begin()?;
     let is_attached = spec.is_attached();
     let groups = spec.confinement().groups.clone();
     drop(spec);
 
     // An attached task's last descriptor is its input, which is relayed like its output.
     let (relay, output) = Relay::start().at(LaunchStep::Init, "output")?;
-    if is_attached && let Some(input) = begin.descriptors.pop() {
-        begin.descriptors.push(relay::start_input(input).at(LaunchStep::Init, "input")?);
+    if is_attached && let Some(input) = message.descriptors.pop() {
+        let relayed_input = relay::start_input(input).at(LaunchStep::Init, "input")?;
+        message.descriptors.push(relayed_input);
     }
 
     let created = groups.iter().try_for_each(Group::create).map_err(Failure::from);
-    let result = created.and_then(|()| Helper::begin(begin, output, is_attached)?.watch(&relay));
+    let result = created.and_then(|()| Helper::begin(message, output, is_attached)?.watch(&relay));
 
     // Clean up even after a failure. The groups' counters disappear with them, so read those first.
     let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
@@ -63,6 +64,7 @@ fn run_task() -> Result<(), Failure> {
             report(&Report::Ended(TaskEnd::OutOfMemory { is_at_own_limit }), &[])
         }
         Some(end) => report(&Report::Ended(end), &[]),
+        // A failure has already been reported.
         None => Ok(()),
     }
 }
@@ -99,9 +101,9 @@ struct Helper {
 }
 
 impl Helper {
-    /// Starts the init process in new namespaces, and passes the `begin` message on to it.
+    /// Starts the init process in new namespaces, and passes the `Begin` message on to it.
     fn begin(
-        begin: Message,
+        message: Message,
         [stdout, stderr]: [PipeWriter; 2],
         is_attached: bool,
     ) -> Result<Self, Failure> {
@@ -118,13 +120,13 @@ impl Helper {
             .at(LaunchStep::Init, "exec")?;
 
         // Without a pidfd, the init process cannot be watched, so it must not keep running.
-        let opened = rustix::process::pidfd_open(Pid::from_child(&init), PidfdFlags::empty());
-        if opened.is_err() {
+        let pidfd = rustix::process::pidfd_open(Pid::from_child(&init), PidfdFlags::empty());
+        if pidfd.is_err() {
             init.kill().ok();
         }
 
         let mut helper = Self {
-            init_process: opened.at(LaunchStep::Init, "pidfd_open")?,
+            init_process: pidfd.at(LaunchStep::Init, "pidfd_open")?,
             init,
             init_socket: Some(socket),
             command: None,
@@ -133,7 +135,7 @@ impl Helper {
             has_failed: false,
             is_attached,
         };
-        helper.forward_to_init(&begin)?;
+        helper.forward_to_init(&message)?;
         Ok(helper)
     }
 
@@ -160,9 +162,10 @@ impl Helper {
                 self.kill();
             }
 
-            // The processes that a command leaves behind may go on while they can still write
-            // output.
-            if self.end.is_some() && (relay.is_done() || self.deadline.is_some()) {
+            // The processes that a command leaves behind may run until they close its output, or
+            // until the daemon asks the task to stop.
+            let is_stopping = self.deadline.is_some();
+            if self.end.is_some() && (relay.is_done() || is_stopping) {
                 self.kill();
             }
         }
@@ -171,6 +174,7 @@ impl Helper {
     /// Blocks until a descriptor is ready, or it is time to check the deadline or the output.
     fn wait(&self, is_daemon_alive: bool) -> Result<Ready, Failure> {
         let timeout = match self.deadline {
+            // The command has exited, and no descriptor here signals the end of its output.
             _ if self.end.is_some() => Some(RELAY_CHECK_INTERVAL),
             Some(deadline) => {
                 // Round up, because waking early would only cause another wait.
@@ -181,7 +185,7 @@ impl Helper {
         };
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
 
-        let upstream = parent_socket();
+        let daemon_socket = parent_socket();
         let mut poll_fds = vec![PollFd::new(&self.init_process, PollFlags::IN)];
         poll_fds.push(match &self.init_socket {
             Some(socket) => PollFd::new(socket, PollFlags::IN),
@@ -189,7 +193,7 @@ impl Helper {
             None => PollFd::new(&self.init_process, PollFlags::empty()),
         });
         if is_daemon_alive {
-            poll_fds.push(PollFd::new(&upstream, PollFlags::IN));
+            poll_fds.push(PollFd::new(&daemon_socket, PollFlags::IN));
         }
 
         match rustix::event::poll(&mut poll_fds, timeout.as_ref()) {
@@ -218,12 +222,14 @@ impl Helper {
         let decode_error = |_| Failure::new(LaunchStep::Message, "report", Errno::BADMSG);
         match Report::decode(&message.bytes).map_err(decode_error)? {
             Report::MapIds { first, count } => self.map_ids(first, count),
+            // The init process only knows its PID inside its own namespace.
             Report::Ready { .. } => report(&Report::Ready { init_pid: self.init.id() }, &[]),
             Report::Started => {
                 self.command = message.descriptors.into_iter().next();
                 report(&Report::Started, &[])
             }
             Report::Failed(failure) => self.fail(failure),
+            // `run_task` reports this later, once the whole namespace has exited.
             Report::Ended(end) => {
                 self.end = Some(end);
                 Ok(())
@@ -249,8 +255,8 @@ impl Helper {
             | Request::EndNotify => self.forward_to_init(&message)?,
             Request::Signal { signal } => self.signal(signal),
             Request::Stop { signal, grace_ms } => {
-                // The command has exited, but this cuts off the processes that it left behind.
-                // Report the signal, or its client would take the run for a complete one.
+                // If an attached command has already exited, stopping cuts off the processes that
+                // it left behind. Report the signal, so that the run does not appear complete.
                 if self.is_attached && self.end.is_some() {
                     self.end = Some(TaskEnd::Signalled(signal));
                 }
