@@ -133,9 +133,10 @@ impl Supervisor {
         let mut delay = Duration::ZERO;
         loop {
             let started_at = Instant::now();
-            match self.run().await {
+            match self.run_daemon().await {
                 Ok(status) => match self.final_exit_code(status) {
                     Some(code) => return Ok(code),
+                    // This process killed the daemon on request, so its death is not an error.
                     None if self.is_replaced => self.is_replaced = false,
                     None => tracing::error!(
                         code = status.and_then(WaitStatus::exit_status),
@@ -144,14 +145,15 @@ impl Supervisor {
                         "the daemon died; restarting it"
                     ),
                 },
+                // A failed first start is reported, not retried.
                 Err(error) if !self.has_served => return Err(error),
                 // The executable may be in the middle of being replaced.
                 Err(error) => tracing::error!(%error, "the daemon could not be started; retrying"),
             }
 
             // Back off only while the daemon keeps exiting right after its start.
-            delay =
-                if started_at.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(delay) };
+            let exited_early = started_at.elapsed() <= MIN_UPTIME;
+            delay = if exited_early { next_restart_delay(delay) } else { Duration::ZERO };
             self.set_restart_deadline();
             sleep(delay).await;
         }
@@ -204,8 +206,9 @@ impl Supervisor {
 
     /// Runs one daemon and returns its exit status. Returns `None` if it is dead but has a thread
     /// blocked on the secrets file system, which the next daemon will serve.
-    async fn run(&mut self) -> io::Result<Option<WaitStatus>> {
+    async fn run_daemon(&mut self) -> io::Result<Option<WaitStatus>> {
         let mut daemon = self.start_daemon()?;
+        // Set when the daemon is dead, but cannot be reaped until another one unblocks it.
         let mut needs_successor = false;
         loop {
             let status = reap(daemon.pid);
@@ -222,6 +225,7 @@ impl Supervisor {
             tokio::select! {
                 received = next_message(&daemon.socket), if daemon.is_open => match received {
                     Ok(Some(received)) => self.handle_message(received),
+                    // The daemon has closed the socket, so it should exit shortly.
                     Ok(None) => {
                         daemon.is_open = false;
                         daemon.next_check = Instant::now() + EXIT_GRACE;
@@ -291,6 +295,7 @@ impl Supervisor {
                 self.deadline = None;
                 self.pulse.iter().for_each(LivenessProbe::reset);
             }
+            // Only the supervisor sends this, to mark the end of a handover.
             SupervisorMessage::All => {}
         }
     }
@@ -336,7 +341,7 @@ async fn wait_for_deadline(deadline: Option<Instant>) {
     }
 }
 
-fn next_pause(delay: Duration) -> Duration {
+fn next_restart_delay(delay: Duration) -> Duration {
     if delay.is_zero() { Duration::from_millis(100) } else { (delay * 2).min(RESTART_DELAY_MAX) }
 }
 

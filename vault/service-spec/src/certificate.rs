@@ -102,7 +102,7 @@ fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError>
 
     let default = CertificateGrant::new(&json.text("Target")?);
     let addresses = json.texts("IP")?.into_iter().map(|text| CertificateAddress::parse(&text));
-    let mode = json.number("Mode")?.map_or(Ok(default.key_mode), u32::try_from);
+    let key_mode = json.number("Mode")?.map_or(Ok(default.key_mode), u32::try_from);
     let profile = parse_field(json, "Profile", |text| Some(text.to_ascii_lowercase()))?;
 
     Ok(CertificateGrant {
@@ -116,7 +116,7 @@ fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError>
         per: parse_field(json, "Per", Per::parse_word)?.unwrap_or_default(),
         uid: parse_field(json, "UID", |text| text.parse().ok())?,
         gid: parse_field(json, "GID", |text| text.parse().ok())?,
-        key_mode: mode.map_err(|_| invalid_request("invalid file mode"))?,
+        key_mode: key_mode.map_err(|_| invalid_request("invalid file mode"))?,
         signal: parse_field(json, "Signal", |text| Signal::parse(text).ok())?,
         exec: parse_field(json, "Exec", |text| Some(text.to_owned()))?,
     })

@@ -67,10 +67,7 @@ fn attachment_message(Attachment { network, aliases }: &Attachment) -> spec::Att
 pub(super) fn from_message(
     message: spec::ContainerOptions,
 ) -> Result<ContainerOptions, MessageError> {
-    let networks = message
-        .networks
-        .into_iter()
-        .map(|joined| Attachment::parse(joined.network, joined.aliases));
+    let attachments = message.networks.into_iter().map(attachment_from_message);
     Ok(ContainerOptions {
         labels: Labels::parse(message.labels)?,
         mounts: message.mounts.into_iter().map(mount_from_message).collect::<Result<_, _>>()?,
@@ -103,11 +100,15 @@ pub(super) fn from_message(
         has_no_health_check: message.has_no_health_check,
         oom_score_adj: i16::try_from(message.oom_score_adj)
             .map_err(|_| MessageError::Range { field: "oom_score_adj" })?,
-        networks: networks.collect::<Result<_, _>>()?,
+        networks: attachments.collect::<Result<_, _>>()?,
         log: LogDriver { name: message.log_driver, options: message.log_options },
         has_tty: message.has_tty,
         is_stdin_open: message.is_stdin_open,
     })
+}
+
+fn attachment_from_message(message: spec::Attachment) -> Result<Attachment, MessageError> {
+    Ok(Attachment::parse(message.network, message.aliases)?)
 }
 
 fn ulimit_from_message(spec::Ulimit { name, soft, hard }: spec::Ulimit) -> Ulimit {
@@ -196,7 +197,8 @@ pub(super) const FIELDS: &[&str] = &[
     "OpenStdin",
 ];
 
-/// Returns the options as JSON fields, in the order in which Docker's clients print them.
+/// Returns the options as JSON fields, in the order in which Docker's clients print them. The
+/// caller must drop the null and empty fields with `omit_empty`.
 pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
     let ContainerOptions { labels, mounts, privileges, dns, sysctls, ulimits, .. } = options;
     let dns_config = omit_empty(vec![
@@ -218,6 +220,7 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
         ("CapabilityAdd", json!(privileges.added)),
         ("CapabilityDrop", json!(privileges.dropped)),
         ("Ulimits", ulimits.iter().map(ulimit).collect()),
+        // An adjustment of 0 becomes null.
         ("OomScoreAdj", json!(NonZeroI16::new(options.oom_score_adj))),
     ]
 }
@@ -241,7 +244,8 @@ pub(super) fn read(
     reserved.reject_unknown_fields(&["NanoCPUs", "MemoryBytes"])?;
 
     let mounts = container.objects("Mounts")?.into_iter().map(read_mount);
-    let (network, networks) = read_networks(task, service)?;
+    let (network, attachments) = read_networks(task, service)?;
+
     let log = task.object("LogDriver")?;
     log.reject_unknown_fields(&["Name", "Options"])?;
 
@@ -249,7 +253,7 @@ pub(super) fn read(
         labels: read_labels(container, "Labels")?,
         mounts: mounts.collect::<Result<_, _>>()?,
         network,
-        networks,
+        networks: attachments,
         ports: read_ports(service.object("EndpointSpec")?, warnings)?,
         limits: Limits {
             nano_cpus: limits.number("NanoCPUs")?.unwrap_or(0),
@@ -390,10 +394,11 @@ fn read_port(port: JsonObject<'_>, warnings: &mut Vec<String>) -> Result<Port, R
         warnings.push(format!("port {published}: the Name field is ignored"));
     }
     if is_mesh {
-        // With a published port of 0, the engine chooses one.
+        // A published port of 0 lets the engine choose one, so name the target port instead.
         let port_number = if published == 0 { target } else { published };
         warnings.push(format!(
-            "port {port_number}: published only on the nodes that run a task, because this cluster has no routing mesh"
+            "port {port_number}: published only on the nodes that run a task, because this \
+             cluster has no routing mesh"
         ));
     }
 
@@ -408,18 +413,20 @@ fn read_port_number(port: JsonObject<'_>, name: &str) -> Result<u16, RequestJson
     u16::try_from(number).map_err(|_| invalid_request(format!("invalid {name}")))
 }
 
-/// Parses one mount. It may have only the options that belong to its type.
+/// Parses one mount. It may have only the options that belong to its type, which is `volume` by
+/// default.
 fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
     // `Consistency` only has an effect on other operating systems.
     const COMMON: &[&str] = &["Type", "Target", "ReadOnly", "Consistency"];
 
-    let origin = json.text("Source")?;
+    // A host path for a bind mount, or a volume's name. A tmpfs has no source.
+    let path_or_name = json.text("Source")?;
     let source = match json.text("Type")?.as_str() {
         "bind" => {
             json.reject_unknown_fields(&[COMMON, &["Source", "BindOptions"]].concat())?;
             let options = json.object("BindOptions")?;
             options.reject_unknown_fields(&["Propagation"])?;
-            Source::Bind { path: origin, propagation: options.text("Propagation")? }
+            Source::Bind { path: path_or_name, propagation: options.text("Propagation")? }
         }
         "volume" | "" => {
             json.reject_unknown_fields(&[COMMON, &["Source", "VolumeOptions"]].concat())?;
@@ -428,7 +435,7 @@ fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
             let driver = options.object("DriverConfig")?;
             driver.reject_unknown_fields(&["Name", "Options"])?;
             Source::Volume(Volume {
-                name: origin,
+                name: path_or_name,
                 skips_copy: options.flag("NoCopy")?,
                 labels: read_labels(options, "Labels")?,
                 driver: driver.text("Name")?,
@@ -439,8 +446,8 @@ fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
             json.reject_unknown_fields(&[COMMON, &["TmpfsOptions"]].concat())?;
             let options = json.object("TmpfsOptions")?;
             options.reject_unknown_fields(&["SizeBytes", "Mode"])?;
-            let mode = u32::try_from(options.number("Mode")?.unwrap_or(0));
-            let mode = mode.map_err(|_| invalid_request("invalid tmpfs mode"))?;
+            let mode = options.number("Mode")?.unwrap_or(0);
+            let mode = u32::try_from(mode).map_err(|_| invalid_request("invalid tmpfs mode"))?;
             Source::Tmpfs { bytes: options.number("SizeBytes")?.unwrap_or(0), mode }
         }
         // Matches Swarm's error message.

@@ -26,7 +26,7 @@ use crate::{certificate, container};
 
 /// Converts a service to JSON. If `with_tasks` is set, includes its task counts.
 pub fn service(service: &Service, with_tasks: bool) -> Value {
-    let tasks = with_tasks.then(|| {
+    let service_status = with_tasks.then(|| {
         json!({
             "RunningTasks": service.running_tasks,
             "DesiredTasks": service.concurrent_tasks(),
@@ -34,8 +34,9 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
         })
     });
 
-    let job = service.job.map(|job| {
-        json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": format_time(service.updated_at) })
+    let job_status = service.job.map(|job| {
+        let last_execution = format_time(service.updated_at);
+        json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": last_execution })
     });
 
     omit_empty(vec![
@@ -47,8 +48,8 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
         ("PreviousSpec", service.previous.as_deref().map_or(Value::Null, spec)),
         ("Endpoint", endpoint(&service.spec)),
         ("UpdateStatus", current_update(service).map_or(Value::Null, status)),
-        ("ServiceStatus", tasks.into()),
-        ("JobStatus", job.into()),
+        ("ServiceStatus", service_status.into()),
+        ("JobStatus", job_status.into()),
     ])
 }
 
@@ -125,14 +126,16 @@ pub fn task(spec: &ServiceSpec) -> Value {
         None => Value::Null,
     };
 
-    // `omit_empty` drops the empty strings.
+    // A default is left out by making it an empty string, which `omit_empty` drops.
     let workdir = if task.workdir.is_root() { "" } else { task.workdir.as_str() };
     let update = task.follow.update();
-    let update = if update == SecretUpdate::Live { "" } else { update.word() };
+    let secret_update = if update == SecretUpdate::Live { "" } else { update.word() };
+
+    // Docker's clients know shared delivery as the default isolation.
     let isolation =
         if task.delivery == Delivery::Shared { DOCKER_ISOLATION } else { task.delivery.word() };
 
-    let fields = vec![
+    let mut fields = vec![
         // A host command has no image.
         ("Image", image.into()),
         ("Command", json!(entrypoint)),
@@ -147,15 +150,15 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ("Secrets", task.files_of(Class::Secret).map(grant).collect()),
         ("Configs", task.files_of(Class::Config).map(grant).collect()),
         ("Isolation", isolation.into()),
-        ("SecretUpdate", update.into()),
+        ("SecretUpdate", secret_update.into()),
         ("SecretSignal", task.follow.signal().map(|signal| signal.to_string()).into()),
         ("Certificates", task.certificates.iter().map(certificate::to_json).collect()),
         ("RegistrySecret", task.registry().map(|grant| grant.name.as_str()).into()),
     ];
+    fields.extend(container::fields(&options));
 
-    let container = omit_empty(fields.into_iter().chain(container::fields(&options)).collect());
     omit_empty(vec![
-        ("ContainerSpec", container),
+        ("ContainerSpec", omit_empty(fields)),
         ("Resources", container::resources(&options)),
         ("RestartPolicy", restart(spec.restart)),
         ("Placement", placement(&spec.placement)),
@@ -264,10 +267,11 @@ pub struct ParsedSpec {
     pub warnings: Vec<String>,
 }
 
-/// Parses a complete service spec from a client. `before` is the spec that it replaces.
+/// Parses a complete service spec from a client. `previous` is the spec that it replaces, or `None`
+/// for a new service.
 pub fn read(
     json: JsonObject<'_>,
-    before: Option<&ServiceSpec>,
+    previous: Option<&ServiceSpec>,
 ) -> Result<ParsedSpec, RequestJsonError> {
     json.reject_unknown_fields(&[
         "Name",
@@ -282,7 +286,7 @@ pub fn read(
 
     let template = json.object("TaskTemplate")?;
     let mut warnings = Vec::new();
-    let task = read_template(template, json, before, &mut warnings)?;
+    let task = read_template(template, json, previous, &mut warnings)?;
 
     let Scale { mode, replicas, max_concurrent } = read_mode(json.object("Mode")?)?;
     let spec = ServiceSpec {
@@ -304,7 +308,7 @@ pub fn read(
 fn read_template(
     template: JsonObject<'_>,
     service: JsonObject<'_>,
-    before: Option<&ServiceSpec>,
+    previous: Option<&ServiceSpec>,
     warnings: &mut Vec<String>,
 ) -> Result<TaskSpec, RequestJsonError> {
     template.reject_unknown_fields(&[
@@ -317,13 +321,13 @@ fn read_template(
         "Resources",
         "LogDriver",
     ])?;
-    if !["", RUNTIME].contains(&template.text("Runtime")?.as_str()) {
+    if !matches!(template.text("Runtime")?.as_str(), "" | RUNTIME) {
         let feature = "a service runtime other than container";
         return Err(RequestJsonError::Unsupported(feature.to_owned()));
     }
 
     let container_spec = template.object("ContainerSpec")?;
-    let mut task = read_task(container_spec, before.map(|spec| spec.task.as_ref()))?;
+    let mut task = read_task(container_spec, previous.map(|spec| spec.task.as_ref()))?;
     let options = container::read(container_spec, template, service, warnings)?;
 
     let mut launch = LaunchSettings {
@@ -335,7 +339,7 @@ fn read_template(
     warnings.extend(launch.drop_stream_options().map(str::to_owned));
 
     launch.entrypoint = container_spec.texts("Command")?;
-    // A host command has no image, and no separate entry point.
+    // A host command has no image, and so no entry point: `Command` starts its command line.
     if launch.image.is_empty() {
         task.command = std::mem::take(&mut launch.entrypoint);
     }
@@ -366,6 +370,8 @@ fn read_mode(json: JsonObject<'_>) -> Result<Scale, RequestJsonError> {
         let mode = if json.has("Global") { Mode::Global } else { Mode::GlobalJob };
         return Ok(Scale { mode, replicas: 0, max_concurrent: 0 });
     }
+
+    // `Replicated` may be absent too, in which case it reads as an empty object.
     if !json.has("ReplicatedJob") {
         let replicas = json.object("Replicated")?.number("Replicas")?.unwrap_or(1);
         return Ok(Scale { mode: Mode::Replicated, replicas, max_concurrent: 0 });
@@ -413,30 +419,30 @@ pub(crate) fn parse_field<T, E: std::fmt::Display>(
 }
 
 /// Parses a task spec, except for the image and command. Settings that Docker's clients do not know
-/// keep their values from `before`.
+/// keep their values from `previous`.
 fn read_task(
     json: JsonObject<'_>,
-    before: Option<&TaskSpec>,
+    previous: Option<&TaskSpec>,
 ) -> Result<TaskSpec, RequestJsonError> {
     json.reject_unknown_fields(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
 
-    let empty = TaskSpec::default();
-    let before = before.unwrap_or(&empty);
-    let default = Stop::default();
+    let default_task = TaskSpec::default();
+    let previous = previous.unwrap_or(&default_task);
+    let default_stop = Stop::default();
     let mut task = TaskSpec {
         env: json.texts("Env")?,
         workdir: parse_field(json, "Dir", Workdir::parse)?.unwrap_or_default(),
         hostname: parse_field(json, "Hostname", Hostname::parse)?,
         stop: Stop {
-            signal: parse_field(json, "StopSignal", Signal::parse)?.unwrap_or(default.signal),
-            grace_ns: json.number("StopGracePeriod")?.unwrap_or(default.grace_ns),
+            signal: parse_field(json, "StopSignal", Signal::parse)?.unwrap_or(default_stop.signal),
+            grace_ns: json.number("StopGracePeriod")?.unwrap_or(default_stop.grace_ns),
         },
-        certificates: certificate::read(json, &before.certificates)?,
-        environment: before.environment.clone(),
-        follow: read_follow(json, before.follow)?,
+        certificates: certificate::read(json, &previous.certificates)?,
+        environment: previous.environment.clone(),
+        follow: read_follow(json, previous.follow)?,
         health: read_health(json.object("Healthcheck")?)?,
         delivery: match json.text("Isolation")?.as_str() {
-            "" => before.delivery,
+            "" => previous.delivery,
             DOCKER_ISOLATION => Delivery::Shared,
             word => Delivery::parse_word(word)
                 .ok_or_else(|| RequestJsonError::Unsupported(format!("isolation {word}")))?,
@@ -444,25 +450,25 @@ fn read_task(
         ..TaskSpec::default()
     };
 
-    for (class, list) in [(Class::Secret, "Secrets"), (Class::Config, "Configs")] {
-        let existing: Vec<_> = before.files_of(class).collect();
+    for (class, key) in [(Class::Secret, "Secrets"), (Class::Config, "Configs")] {
+        let existing: Vec<_> = previous.files_of(class).collect();
         let grants =
-            json.objects(list)?.into_iter().map(|grant| read_grant(grant, class, &existing));
+            json.objects(key)?.into_iter().map(|grant| read_grant(grant, class, &existing));
         task.set_files(class, grants.collect::<Result<_, _>>()?);
     }
 
     // `RegistrySecret` is only shown. A client cannot change it here.
-    task.set_registry(before.registry().cloned());
+    task.set_registry(previous.registry().cloned());
     Ok(task)
 }
 
-fn read_follow(json: JsonObject<'_>, before: Follow) -> Result<Follow, RequestJsonError> {
+fn read_follow(json: JsonObject<'_>, previous: Follow) -> Result<Follow, RequestJsonError> {
     let update = match json.text("SecretUpdate")?.as_str() {
-        "" => before.update(),
+        "" => previous.update(),
         word => SecretUpdate::parse_word(word)
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid SecretUpdate: {word:?}")))?,
     };
-    let signal = parse_field(json, "SecretSignal", Signal::parse)?.or_else(|| before.signal());
+    let signal = parse_field(json, "SecretSignal", Signal::parse)?.or_else(|| previous.signal());
     Follow::new(update, signal).map_err(invalid_request)
 }
 
@@ -496,7 +502,7 @@ fn read_health(json: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError>
 fn read_grant(
     json: JsonObject<'_>,
     class: Class,
-    before: &[&Grant],
+    existing: &[&Grant],
 ) -> Result<Grant, RequestJsonError> {
     // The keys are named after the class, as in `SecretID` and `ConfigID`.
     let prefix = if class.is_secret() { "Secret" } else { "Config" };
@@ -514,23 +520,26 @@ fn read_grant(
         mode: mode.map_err(|_| invalid_request("invalid file mode"))?,
         version: &version,
     };
-    let mut grant = Grant::parse(class, (&json.text(&id_key)?, &json.text(&name_key)?), options)
-        .map_err(invalid_request)?;
+
+    let id = json.text(&id_key)?;
+    let name = json.text(&name_key)?;
+    let mut grant = Grant::parse(class, (&id, &name), options).map_err(invalid_request)?;
     grant.field = parse_field(json, &field_key, FieldName::parse)?;
     grant.variable = parse_field(json, &env_key, VariableName::parse)?;
 
     // A client that changes only a file's owner or mode must not widen it to the whole object, so
     // the file keeps the restrictions that it had.
     let same_file =
-        before.iter().find(|old| old.object == grant.object && old.target == grant.target);
-    if let Some(old) = same_file {
-        grant.field = grant.field.or_else(|| old.field.clone());
-        grant.purpose = old.purpose;
-        grant.is_delivery_only = old.is_delivery_only;
+        existing.iter().find(|other| other.object == grant.object && other.target == grant.target);
+    if let Some(same_file) = same_file {
+        grant.field = grant.field.or_else(|| same_file.field.clone());
+        grant.purpose = same_file.purpose;
+        grant.is_delivery_only = same_file.is_delivery_only;
     }
 
-    let unchanged = before.iter().find(|existing| is_echo(&grant, existing, !version.is_empty()));
-    Ok(unchanged.map_or(grant, |&existing| existing.clone()))
+    let has_version = !version.is_empty();
+    let unchanged = existing.iter().find(|other| is_echo(&grant, other, has_version));
+    Ok(unchanged.map_or(grant, |&unchanged| unchanged.clone()))
 }
 
 /// Returns whether a client sent back an existing grant. It may omit the version and the variable,
@@ -581,13 +590,13 @@ fn read_placement(json: JsonObject<'_>) -> Result<Placement, RequestJsonError> {
 }
 
 /// Parses the `UpdateConfig` or the `RollbackConfig` of a service, whichever `name` selects.
-fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, RequestJsonError> {
+fn read_rules(spec: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, RequestJsonError> {
     let default = UpdateRules::default();
-    if !json.has(name) {
+    if !spec.has(name) {
         return Ok(default);
     }
 
-    let json = json.object(name)?;
+    let json = spec.object(name)?;
     let on_failure = parse_field(json, "FailureAction", |word| {
         FailureAction::parse_word(word)
             .ok_or_else(|| format!("unrecognized update failure action {word}"))
@@ -595,13 +604,13 @@ fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, R
     let order = parse_field(json, "Order", |word| {
         Order::parse_word(word).ok_or_else(|| format!("invalid order: {word}"))
     })?;
-    let permille = to_permille(json.fraction("MaxFailureRatio")?);
+    let failures_permille = to_permille(json.fraction("MaxFailureRatio")?);
 
     Ok(UpdateRules {
         parallelism: json.number("Parallelism")?.unwrap_or(default.parallelism),
         delay_ns: json.number("Delay")?.unwrap_or(0),
         monitor_ns: json.nonzero_or("Monitor", default.monitor_ns)?,
-        failures_permille: permille.ok_or_else(|| {
+        failures_permille: failures_permille.ok_or_else(|| {
             invalid_request("update-maxfailureratio cannot be less than 0 or bigger than 1")
         })?,
         on_failure: on_failure.unwrap_or(default.on_failure),

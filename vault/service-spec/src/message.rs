@@ -67,7 +67,6 @@ fn parse_each<T, E, C: FromIterator<T>>(
 /// Converts a spec to a message, which holds the service's fields and its task's side by side.
 pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
     let placement = &spec.placement;
-    let platforms = placement.platforms.iter().cloned();
     spec::ServiceSpec {
         name: spec.name.to_string(),
         labels: spec.labels.as_map().clone(),
@@ -80,9 +79,7 @@ pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
         constraints: placement.constraints.iter().map(ToString::to_string).collect(),
         preferences: placement.preferences.iter().map(ToString::to_string).collect(),
         max_per_node: placement.max_per_node,
-        platforms: platforms
-            .map(|Platform { os, architecture }| spec::Platform { os, architecture })
-            .collect(),
+        platforms: placement.platforms.iter().cloned().map(encode_platform).collect(),
         restart: non_default(&spec.restart).map(encode_restart),
         update: non_default(&spec.update).map(encode_rules),
         rollback: non_default(&spec.rollback).map(encode_rules),
@@ -92,9 +89,7 @@ pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
 
 /// Decodes a spec without validating it. Use `ServiceSpec::checked` for that.
 pub fn decode_spec(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
-    let platforms = spec.platforms.iter().cloned();
-    let platforms =
-        platforms.map(|spec::Platform { os, architecture }| Platform { os, architecture });
+    let platforms = spec.platforms.iter().cloned().map(decode_platform).collect();
     let mode =
         if spec.is_volume { Mode::Volume } else { Mode::from_flags(spec.is_global, spec.is_job) };
 
@@ -107,14 +102,21 @@ pub fn decode_spec(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError>
         placement: Placement {
             max_per_node: spec.max_per_node,
             nodes: parse_each(&spec.node_ids, NodeId::parse)?,
-            ..Placement::parse(&spec.constraints, &spec.preferences)?
-                .with_platforms(platforms.collect())?
+            ..Placement::parse(&spec.constraints, &spec.preferences)?.with_platforms(platforms)?
         },
         restart: spec.restart.map(decode_restart).transpose()?.unwrap_or_default(),
         update: spec.update.map(decode_rules).transpose()?.unwrap_or_default(),
         rollback: spec.rollback.map(decode_rules).transpose()?.unwrap_or_default(),
         task: Arc::new(decode_task(spec)?),
     })
+}
+
+fn encode_platform(Platform { os, architecture }: Platform) -> spec::Platform {
+    spec::Platform { os, architecture }
+}
+
+fn decode_platform(spec::Platform { os, architecture }: spec::Platform) -> Platform {
+    Platform { os, architecture }
 }
 
 /// Encodes a task spec for the node that runs it.
@@ -152,11 +154,7 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
         has_roots: task.has_roots,
         client_digest: task.client_digest.map_or_default(Vec::from),
         environment: encode_environment(&task.environment),
-        limits: non_default(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
-            nano_cpus,
-            memory_bytes,
-            pids,
-        }),
+        limits: non_default(limits).map(encode_limits),
         image: image.as_ref().map(encode_image).map(Box::new),
         ..spec::ServiceSpec::default()
     }
@@ -167,6 +165,8 @@ pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
     let grants = spec.grants.into_iter().map(decode_grant);
     let certificates = spec.certificates.into_iter().map(certificate::from_message);
     let spec::Limits { nano_cpus, memory_bytes, pids } = spec.limits.unwrap_or_default();
+
+    // An empty digest means that there is none. Any other must have exactly the right length.
     let digest = match spec.client_digest.as_slice() {
         [] => Ok(None),
         bytes => bytes.try_into().map(Some),
@@ -191,6 +191,10 @@ pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         limits: Limits { nano_cpus, memory_bytes, pids },
         image: spec.image.map(|image| decode_image(*image)).transpose()?,
     })
+}
+
+fn encode_limits(Limits { nano_cpus, memory_bytes, pids }: Limits) -> spec::Limits {
+    spec::Limits { nano_cpus, memory_bytes, pids }
 }
 
 fn encode_environment(environment: &Environment) -> Option<spec::Environment> {
@@ -295,6 +299,12 @@ pub(crate) fn encode_grant(grant: &Grant) -> spec::Grant {
 }
 
 pub(crate) fn decode_grant(grant: spec::Grant) -> Result<Grant, MessageError> {
+    let purpose = match grant {
+        spec::Grant { is_for_registry: true, .. } => Purpose::Registry,
+        spec::Grant { is_followed: true, .. } => Purpose::Followed,
+        _ => Purpose::File,
+    };
+
     Ok(Grant {
         class: variant_from_number(&CLASSES, "a grant's class", grant.class)?,
         object: ObjectId::parse(&grant.secret)?,
@@ -305,13 +315,7 @@ pub(crate) fn decode_grant(grant: spec::Grant) -> Result<Grant, MessageError> {
         gid: grant.gid,
         mode: grant.mode,
         is_delivery_only: grant.is_delivery_only,
-        purpose: if grant.is_for_registry {
-            Purpose::Registry
-        } else if grant.is_followed {
-            Purpose::Followed
-        } else {
-            Purpose::File
-        },
+        purpose,
         variable: parse_optional(&grant.variable, VariableName::parse)?,
         field: parse_optional(&grant.field, FieldName::parse)?,
     })

@@ -147,7 +147,7 @@ pub fn node_message(node: &v1::Node) -> Option<String> {
 
 /// Returns a node as a JSON value, to which callers can add their own fields.
 pub fn node(node: &v1::Node) -> Value {
-    let node = Node {
+    let docker_node = Node {
         id: &node.id,
         version: Version { index: node.version_index },
         created_at: format_time(node.created_at),
@@ -174,5 +174,5 @@ pub fn node(node: &v1::Node) -> Value {
             addr: &manager.addr,
         }),
     };
-    serde_json::to_value(node).expect("all map keys are strings")
+    serde_json::to_value(docker_node).expect("all map keys are strings")
 }

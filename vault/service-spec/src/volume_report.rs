@@ -128,6 +128,8 @@ fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     })
 }
 
+/// Encodes a holder, which the stored format calls a consumer. Its proof becomes three flags, of
+/// which at most one is set.
 fn encode_holder(holder: &ReportedHolder) -> stored::Consumer {
     stored::Consumer {
         is_unit: holder.kind == HolderKind::Unit,
@@ -155,6 +157,7 @@ fn encode_holder(holder: &ReportedHolder) -> stored::Consumer {
 }
 
 fn decode_holder(holder: stored::Consumer) -> Result<ReportedHolder, MessageError> {
+    // At most one of these flags is set.
     let proof = match holder {
         stored::Consumer { is_settling: true, .. } => Proof::Pending,
         stored::Consumer { has_brief_proof: true, .. } => Proof::Brief,

@@ -93,7 +93,7 @@ pub struct SnapshotWriter {
     dir: Arc<dyn Dir>,
     name: String,
     file: Arc<dyn StoredFile>,
-    sealing: SnapshotCipher,
+    cipher: SnapshotCipher,
     offset: u64,
     piece: u64,
     buffer: Vec<u8>,
@@ -113,7 +113,7 @@ impl SnapshotWriter {
     ) -> io::Result<Self> {
         let file = create_afresh(dir.as_ref(), &format!("{name}.new"))?;
 
-        // The two bytes after the version are reserved.
+        // The layout is in the module documentation. The reserved bytes stay zero.
         let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(MAGIC);
         head[8..10].copy_from_slice(&VERSION.to_le_bytes());
@@ -125,7 +125,7 @@ impl SnapshotWriter {
             dir,
             name: name.to_owned(),
             file,
-            sealing: SnapshotCipher::new(key, cluster, head),
+            cipher: SnapshotCipher::new(key, cluster, head),
             offset: saturate::<u64>(HEAD_BYTES),
             piece: 0,
             buffer: Vec::new(),
@@ -154,9 +154,9 @@ impl SnapshotWriter {
         self.buffer[..4].copy_from_slice(&length.to_le_bytes());
         self.buffer[4] = u8::from(is_last);
         let (head, body) = self.buffer.split_at_mut(PIECE_HEAD);
-        let aad = self.sealing.associated_data(self.piece, head);
+        let aad = self.cipher.associated_data(self.piece, head);
         let nonce = SnapshotCipher::nonce(self.piece);
-        let tag = self.sealing.key.seal_in_place_separate_tag(nonce, aad, body);
+        let tag = self.cipher.key.seal_in_place_separate_tag(nonce, aad, body);
         let tag = tag.map_err(|_| io::Error::other("a snapshot chunk is too large to encrypt"))?;
         self.buffer.extend_from_slice(tag.as_ref());
         self.file.write_at(self.offset, &self.buffer)?;
@@ -180,7 +180,8 @@ impl SnapshotWriter {
     }
 }
 
-/// Decrypts a snapshot and passes its records to `visit`, in order. `name` is used in errors.
+/// Decrypts a snapshot and passes its records to `visit`, in order. If `visit` returns `None`,
+/// the snapshot is reported as damaged. `name` is used in errors.
 pub fn read_records(
     name: &str,
     bytes: impl Read,
@@ -192,14 +193,15 @@ pub fn read_records(
     let io_error = |offset, source| SnapshotError::Io { file: name.to_owned(), offset, source };
     let damaged = |offset| SnapshotError::Damaged { file: name.to_owned(), offset };
 
+    // `parse_head` rejects a header that is too short.
     let mut head = Vec::new();
     source.read_into(HEAD_BYTES, &mut head).map_err(|error| io_error(0, error))?;
-    let sealing = parse_head(name, &head, keyring, cluster)?;
+    let cipher = parse_head(name, &head, keyring, cluster)?;
 
     let mut body = Vec::new();
     for piece in 0.. {
         let offset = source.offset;
-        let is_last = open_piece(&sealing, piece, &mut source, &mut body)
+        let is_last = open_piece(&cipher, piece, &mut source, &mut body)
             .map_err(|error| io_error(offset, error))?
             .ok_or_else(|| damaged(offset))?;
         split_records(&body, &mut visit).ok_or_else(|| damaged(offset))?;
@@ -208,6 +210,7 @@ pub fn read_records(
         }
     }
 
+    // Nothing may follow the last piece.
     let offset = source.offset;
     let has_more = source.read_into(1, &mut Vec::new()).map_err(|error| io_error(offset, error))?;
     if has_more { Err(damaged(offset)) } else { Ok(()) }
@@ -254,7 +257,7 @@ impl<R: Read> Source<R> {
 
 /// Decrypts a piece into `body`. Returns whether it is the last piece, or `None` if it is invalid.
 fn open_piece(
-    sealing: &SnapshotCipher,
+    cipher: &SnapshotCipher,
     piece: u64,
     source: &mut Source<impl Read>,
     body: &mut Vec<u8>,
@@ -269,8 +272,8 @@ fn open_piece(
         return Ok(None);
     }
 
-    let aad = sealing.associated_data(piece, &head);
-    if sealing.key.open_in_place(SnapshotCipher::nonce(piece), aad, body).is_err() {
+    let aad = cipher.associated_data(piece, &head);
+    if cipher.key.open_in_place(SnapshotCipher::nonce(piece), aad, body).is_err() {
         return Ok(None);
     }
     body.truncate(length);

@@ -111,21 +111,24 @@ impl DiskWatch {
         on_lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
     ) -> std::io::Result<Self> {
         let (state_sender, state) = watch::channel(DiskState::Responsive);
+        // Nothing is sent on this channel. The monitor stops when the sender is dropped.
         let (stop, stopped) = mpsc::channel();
         let mut monitor = Monitor {
             writers: writers.clone(),
             timeouts,
             state_sender,
-            lost: Some(on_lost),
+            on_lost: Some(on_lost),
             checked_at: Instant::now(),
             observed_hang: Duration::ZERO,
         };
 
         let hangs_after = timeouts.hangs_after;
         let interval = hangs_after / CHECKS_PER_TIMEOUT;
+
+        // A simulation is single-threaded, so it runs the monitor as a task.
         if simulation::simulation().is_some() {
             tokio::spawn(watch_simulated(monitor, interval, stopped));
-            return Ok(Self { state, stop: Some(stop), thread: None, writers, hangs_after });
+            return Ok(Self { state, writers, hangs_after, stop: Some(stop), thread: None });
         }
 
         let run = move || {
@@ -181,7 +184,7 @@ struct Monitor {
     writers: Vec<(&'static str, DiskActivity)>,
     timeouts: DiskTimeouts,
     state_sender: watch::Sender<DiskState>,
-    lost: Option<Box<dyn FnOnce(&'static str, Duration) + Send>>,
+    on_lost: Option<Box<dyn FnOnce(&'static str, Duration) + Send>>,
     checked_at: Instant,
     /// How long the current operation has hung while this process was running.
     observed_hang: Duration,
@@ -191,12 +194,14 @@ impl Monitor {
     /// Publishes the disk's state, based on the oldest operation in progress, and reports the disk
     /// as lost once that has hung for too long.
     fn check(&mut self, now: Instant) {
-        // After a long gap, the whole process or machine was paused. That is not the disk's fault.
-        let gap = now.saturating_duration_since(std::mem::replace(&mut self.checked_at, now));
+        // A long gap between checks means that the whole process or machine was paused. That is not
+        // the disk's fault, so only a limited part of the gap counts.
+        let gap = now.saturating_duration_since(self.checked_at);
+        self.checked_at = now;
         self.observed_hang += gap.min(self.timeouts.hangs_after);
 
-        let busy =
-            self.writers.iter().filter_map(|(name, pulse)| Some((pulse.busy_since()?, *name)));
+        // The start time comes first in each pair, so the minimum is the oldest operation.
+        let busy = self.writers.iter().filter_map(|(name, disk)| Some((disk.busy_since()?, *name)));
         let Some((since, name)) = busy.min() else { return self.mark_responsive() };
         let elapsed = now.saturating_duration_since(since);
         if elapsed < self.timeouts.hangs_after {
@@ -206,6 +211,7 @@ impl Monitor {
         let state = DiskState::Hangs { since };
         let is_new_hang = self.state_sender.send_replace(state) != state;
         if is_new_hang {
+            // Discard the time that was counted before this hang.
             self.observed_hang = self.timeouts.hangs_after;
             tracing::warn!(
                 files = name,
@@ -215,7 +221,7 @@ impl Monitor {
         }
 
         if self.observed_hang >= self.timeouts.lost_after
-            && let Some(on_lost) = self.lost.take()
+            && let Some(on_lost) = self.on_lost.take()
         {
             on_lost(name, elapsed);
         }
@@ -244,15 +250,15 @@ mod tests {
             writers: vec![("log", activity.clone())],
             timeouts: DiskTimeouts::default(),
             state_sender: watch::channel(DiskState::Responsive).0,
-            lost: Some(Box::new(|_, _| ())),
+            on_lost: Some(Box::new(|_, _| ())),
             checked_at: Instant::now(),
             observed_hang: Duration::ZERO,
         };
         let resumed_at = Instant::now() + 2 * DISK_LOST_AFTER;
         for seconds in 0..DISK_LOST_AFTER.as_secs() {
-            assert!(monitor.lost.is_some(), "gave up {seconds} s after the pause");
+            assert!(monitor.on_lost.is_some(), "gave up {seconds} s after the pause");
             monitor.check(resumed_at + Duration::from_secs(seconds));
         }
-        assert!(monitor.lost.is_none());
+        assert!(monitor.on_lost.is_none());
     }
 }

@@ -115,17 +115,18 @@ impl Dialer {
         let previous_members = peers.members().to_vec();
         change(peers);
 
-        // Remember where removed members were. Forget the channel to one that has left or moved.
-        removed.retain(|_, (time, _)| time.elapsed() < REMOVAL_MEMORY);
-        for old in previous_members {
-            let new = peers.members().iter().find(|new| new.raft_id == old.raft_id);
-            if new.is_none() {
-                let addr = verified.get(&old.raft_id).unwrap_or(&old.addr);
-                removed.insert(old.id, (Instant::now(), addr.clone()));
+        // Remember where removed members were, for `recently_removed`. Forget the verified address
+        // and the channels of a member that has left or moved.
+        removed.retain(|_, (removed_at, _)| removed_at.elapsed() < REMOVAL_MEMORY);
+        for previous in previous_members {
+            let current = peers.members().iter().find(|member| member.raft_id == previous.raft_id);
+            if current.is_none() {
+                let addr = verified.get(&previous.raft_id).unwrap_or(&previous.addr);
+                removed.insert(previous.id, (Instant::now(), addr.clone()));
             }
-            if new.is_none_or(|new| new.addr != old.addr) {
-                verified.remove(&old.raft_id);
-                channels.retain(|(node, _), _| node != old.id.as_str());
+            if current.is_none_or(|current| current.addr != previous.addr) {
+                verified.remove(&previous.raft_id);
+                channels.retain(|(node, _), _| node != previous.id.as_str());
             }
         }
 
@@ -136,7 +137,7 @@ impl Dialer {
             let is_accepted = peers.member_for_key(*key).is_some();
             if !is_accepted {
                 is_revoked.store(true, Ordering::Release);
-                channels.retain(|(other, _), _| other != node);
+                channels.retain(|(channel_node, _), _| channel_node != node);
             }
             is_accepted
         });

@@ -38,7 +38,17 @@ pub(super) const TAG: usize = 16;
 const SEGMENT_MAGIC: &[u8; 8] = b"COFFLOG1";
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"CBT1");
 const VERSION: u16 = 1;
-/// The offset of a batch's own tag in its header.
+
+// The offsets of the fields in a segment header.
+const VERSION_AT: usize = 8;
+pub(super) const NUMBER_AT: usize = 16;
+const SIZE_AT: usize = 24;
+const SALT_AT: usize = 32;
+
+// The offsets of the fields in a batch header.
+const BODY_LEN_AT: usize = 4;
+const COUNTER_AT: usize = 8;
+const PREVIOUS_TAG_AT: usize = 16;
 const TAG_AT: usize = 32;
 
 /// The material that segment keys are derived from. Clones share the disk key.
@@ -100,44 +110,45 @@ pub(super) fn encode_segment(
     generation: usize,
 ) -> (Vec<u8>, SegmentKey) {
     let mut block = vec![0; SEGMENT_HEAD];
-    block[..8].copy_from_slice(SEGMENT_MAGIC);
-    block[8..10].copy_from_slice(&VERSION.to_le_bytes());
-    block[16..24].copy_from_slice(&head.number.to_le_bytes());
-    block[24..32].copy_from_slice(&head.size.to_le_bytes());
-    block[32..64].copy_from_slice(&head.salt);
+    block[..VERSION_AT].copy_from_slice(SEGMENT_MAGIC);
+    block[VERSION_AT..VERSION_AT + 2].copy_from_slice(&VERSION.to_le_bytes());
+    block[NUMBER_AT..SIZE_AT].copy_from_slice(&head.number.to_le_bytes());
+    block[SIZE_AT..SALT_AT].copy_from_slice(&head.size.to_le_bytes());
+    block[SALT_AT..SALT_AT + head.salt.len()].copy_from_slice(&head.salt);
     let segment = key.derive_segment_key(head.number, &head.salt, generation);
     let (header, tag) = block.split_at_mut(SEGMENT_HEAD - TAG);
     tag.copy_from_slice(&segment.seal(0, header, &mut []));
     (block, segment)
 }
 
-/// Parses and authenticates a header block. Also returns its disk key generation.
+/// Parses and authenticates a header block. Returns its fields, the segment's key, and the
+/// generation of the disk key that it is sealed under.
 pub(super) fn parse_segment(
     key: &LogKey,
     file: &[u8],
 ) -> Result<(SegmentHead, SegmentKey, usize), FormatError> {
     let block = file.get(..SEGMENT_HEAD).ok_or(FormatError::Absent)?;
-    if block[..8] != *SEGMENT_MAGIC {
+    if !block.starts_with(SEGMENT_MAGIC) {
         return Err(FormatError::Absent);
     }
 
-    let version = u16::from_le_bytes(array(block, 8));
+    let version = u16::from_le_bytes(array(block, VERSION_AT));
     if version != VERSION {
         return Err(FormatError::Version(version));
     }
 
     let head = SegmentHead {
-        number: u64::from_le_bytes(array(block, 16)),
-        size: u64::from_le_bytes(array(block, 24)),
-        salt: array(block, 32),
+        number: u64::from_le_bytes(array(block, NUMBER_AT)),
+        size: u64::from_le_bytes(array(block, SIZE_AT)),
+        salt: array(block, SALT_AT),
     };
 
     // The header does not say which disk key it is sealed under, so try each one.
     let (header, tag) = block.split_at(SEGMENT_HEAD - TAG);
     for (generation, _) in key.disk_key.all() {
-        let segment = key.derive_segment_key(head.number, &head.salt, generation);
-        if segment.open(0, header, &mut tag.to_vec()).is_some() {
-            return Ok((head, segment, generation));
+        let segment_key = key.derive_segment_key(head.number, &head.salt, generation);
+        if segment_key.open(0, header, &mut tag.to_vec()).is_some() {
+            return Ok((head, segment_key, generation));
         }
     }
     Err(FormatError::Damaged)
@@ -167,10 +178,10 @@ pub(super) fn finish_batch(
     out: &mut Vec<u8>,
 ) -> [u8; TAG] {
     let length = u32::try_from(out.len() - BATCH_HEAD).expect("a batch is below 4 GiB");
-    out[..4].copy_from_slice(&BATCH_MAGIC.to_le_bytes());
-    out[4..8].copy_from_slice(&length.to_le_bytes());
-    out[8..16].copy_from_slice(&counter.to_le_bytes());
-    out[16..32].copy_from_slice(previous_tag);
+    out[..BODY_LEN_AT].copy_from_slice(&BATCH_MAGIC.to_le_bytes());
+    out[BODY_LEN_AT..COUNTER_AT].copy_from_slice(&length.to_le_bytes());
+    out[COUNTER_AT..PREVIOUS_TAG_AT].copy_from_slice(&counter.to_le_bytes());
+    out[PREVIOUS_TAG_AT..TAG_AT].copy_from_slice(previous_tag);
     let (head, body) = out.split_at_mut(BATCH_HEAD);
     let tag = key.seal(counter, &head[..TAG_AT], body);
     head[TAG_AT..TAG_AT + TAG].copy_from_slice(&tag);
@@ -184,7 +195,7 @@ pub(super) fn batch_length(head: &[u8]) -> usize {
     if head.len() < BATCH_HEAD || u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC {
         return BATCH_HEAD;
     }
-    let body_len = saturate::<usize>(u32::from_le_bytes(array(head, 4)));
+    let body_len = saturate::<usize>(u32::from_le_bytes(array(head, BODY_LEN_AT)));
     body_len.saturating_add(BATCH_HEAD).checked_next_multiple_of(BATCH_ALIGN).unwrap_or(usize::MAX)
 }
 
@@ -199,11 +210,11 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
         return Err(FormatError::Damaged);
     }
 
-    let body_len = saturate::<usize>(u32::from_le_bytes(array(head, 4)));
+    let body_len = saturate::<usize>(u32::from_le_bytes(array(head, BODY_LEN_AT)));
     let end = BATCH_HEAD.checked_add(body_len).ok_or(FormatError::Damaged)?;
     let body = bytes.get(BATCH_HEAD..end).ok_or(FormatError::Damaged)?;
 
-    let counter = u64::from_le_bytes(array(head, 8));
+    let counter = u64::from_le_bytes(array(head, COUNTER_AT));
     let tag: [u8; TAG] = array(head, TAG_AT);
     // Nonce 0 belongs to the segment header.
     if counter == 0 {
@@ -222,7 +233,7 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
     if padding != &[0; BATCH_ALIGN][..padding.len()] {
         return Err(FormatError::Damaged);
     }
-    Ok(Batch { counter, previous_tag: array(head, 16), tag, body: plaintext, length })
+    Ok(Batch { counter, previous_tag: array(head, PREVIOUS_TAG_AT), tag, body: plaintext, length })
 }
 
 impl SegmentKey {

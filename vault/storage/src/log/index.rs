@@ -214,20 +214,19 @@ fn read_batch_entries(
     location: &BatchLocation,
 ) -> io::Result<Vec<(Position, Vec<u8>)>> {
     let name = segment_name(location.number);
-    let key = key.derive_segment_key(location.number, &location.salt, location.generation);
+    let segment_key = key.derive_segment_key(location.number, &location.salt, location.generation);
     let offset = usize::try_from(location.block).map_err(io::Error::other)? * BATCH_ALIGN;
     let damaged = || io::Error::other(format!("log/{name}: offset {offset}: damaged"));
 
-    let batch = Window::open(dir, &name, BATCH_CHUNK_BYTES)?.read_batch(&key, offset)?;
-    let batch = batch.map_err(|_| damaged())?;
+    let mut window = Window::open(dir, &name, BATCH_CHUNK_BYTES)?;
+    let batch = window.read_batch(&segment_key, offset)?.map_err(|_| damaged())?;
 
     let mut entries: Vec<(Position, Vec<u8>)> = Vec::new();
     for record in decode(&batch.body).ok_or_else(damaged)? {
         match record {
             Record::Entry(position, payload) => entries.push((position, payload)),
-            Record::Truncate(after) => {
-                entries.retain(|(position, _)| Some(position.index) <= after);
-            }
+            Record::Truncate(None) => entries.clear(),
+            Record::Truncate(Some(last)) => entries.retain(|(position, _)| position.index <= last),
             Record::Vote(_)
             | Record::Purge(_)
             | Record::Committed(_)

@@ -73,13 +73,15 @@ impl MarkFile {
 
         let damaged = |offset| LogError::Mark { file: self.name.clone(), offset };
         if file.len() != 2 * SLOT {
+            // Report the offset of the first missing or extra byte.
             return Err(damaged(file.len().min(2 * SLOT)));
         }
 
-        // An unknown version is reported as such, because it does not mean damage.
         let slots = [&file[..SLOT], &file[SLOT..]].map(|slot| decode_slot(key, slot));
-        for opened in &slots {
-            if let Err(FileError::OtherVersion { found, .. }) = opened {
+
+        // An unknown version is reported as such, because it does not mean damage.
+        for slot in &slots {
+            if let Err(FileError::OtherVersion { found, .. }) = slot {
                 return Err(LogError::Version { file: self.name.clone(), found: *found });
             }
         }

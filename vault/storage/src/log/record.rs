@@ -92,8 +92,8 @@ pub(super) fn encode(record: &Record, out: &mut Vec<u8>) {
             COMMITTED
         }
         Record::Open(opening) => {
-            out.extend_from_slice(&opening.previous.to_le_bytes());
-            out.extend_from_slice(&opening.previous_counter.to_le_bytes());
+            put_number(opening.previous, out);
+            put_number(opening.previous_counter, out);
             out.extend_from_slice(&opening.previous_tag);
             put_option(opening.vote, put_vote, out);
             put_option(opening.purged, put_position, out);
@@ -110,9 +110,9 @@ pub(super) fn encode(record: &Record, out: &mut Vec<u8>) {
 }
 
 fn put_position(position: Position, out: &mut Vec<u8>) {
-    for number in [position.term, position.node, position.index] {
-        out.extend_from_slice(&number.to_le_bytes());
-    }
+    put_number(position.term, out);
+    put_number(position.node, out);
+    put_number(position.index, out);
 }
 
 fn put_number(number: u64, out: &mut Vec<u8>) {
@@ -145,28 +145,30 @@ pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Record>> {
     Some(records)
 }
 
-/// Decodes the body of one record, rejecting trailing bytes.
+/// Decodes the body of one record. Returns `None` if the kind is unknown, or if the body is
+/// malformed or has trailing bytes.
 fn decode_one(kind: u8, body: &[u8]) -> Option<Record> {
-    let mut body = Reader(body);
+    let mut reader = Reader(body);
     let record = match kind {
-        ENTRY => Record::Entry(body.position()?, std::mem::take(&mut body.0).to_vec()),
-        VOTE => Record::Vote(body.vote()?),
-        TRUNCATE => Record::Truncate(body.option(Reader::number)?),
-        PURGE => Record::Purge(body.position()?),
-        COMMITTED => Record::Committed(body.position()?),
+        // The payload is the rest of the body.
+        ENTRY => Record::Entry(reader.position()?, std::mem::take(&mut reader.0).to_vec()),
+        VOTE => Record::Vote(reader.vote()?),
+        TRUNCATE => Record::Truncate(reader.option(Reader::number)?),
+        PURGE => Record::Purge(reader.position()?),
+        COMMITTED => Record::Committed(reader.position()?),
         OPEN => Record::Open(OpeningRecord {
-            previous: body.number()?,
-            previous_counter: body.number()?,
-            previous_tag: body.bytes()?,
-            vote: body.option(Reader::vote)?,
-            purged: body.option(Reader::position)?,
-            committed: body.option(Reader::position)?,
-            last: body.option(Reader::number)?,
+            previous: reader.number()?,
+            previous_counter: reader.number()?,
+            previous_tag: reader.bytes()?,
+            vote: reader.option(Reader::vote)?,
+            purged: reader.option(Reader::position)?,
+            committed: reader.option(Reader::position)?,
+            last: reader.option(Reader::number)?,
         }),
         SEAL => Record::Seal,
         _ => return None,
     };
-    body.0.is_empty().then_some(record)
+    reader.0.is_empty().then_some(record)
 }
 
 /// An optional field, as distinct from the `Option` that signals a parse failure.

@@ -11,8 +11,8 @@ use coffer_core::number::saturate;
 
 use super::error::{LogError, io_error};
 use super::format::{
-    BATCH_ALIGN, Batch, FormatError, LogKey, SEGMENT_HEAD, SPARE, SegmentKey, parse_segment,
-    segment_name,
+    BATCH_ALIGN, Batch, FormatError, LogKey, NUMBER_AT, SEGMENT_HEAD, SPARE, SegmentKey,
+    parse_segment, segment_name,
 };
 use super::index::Index;
 use super::record::{OpeningRecord, Position, Record, Vote, decode};
@@ -91,6 +91,8 @@ pub(super) struct VerifiedLog {
 }
 
 /// Reads and verifies a whole log, keeping up to `keep_bytes` of the newest entries in memory.
+/// `visit` sees every entry, even one that a later record truncates. `should_continue` is checked
+/// before each segment, and cancels the read by returning `false`.
 pub(super) fn read(
     dir: &dyn Dir,
     key: &LogKey,
@@ -106,21 +108,23 @@ pub(super) fn read(
     // Ignore the segments before a gap in the numbering. After a power failure, any of the segments
     // that were deleted together may reappear. If entries are really missing, that is detected
     // below.
-    let gap =
+    let last_gap =
         numbers.array_windows().rposition(|&[number, next]| number.checked_add(1) != Some(next));
-    let (released, numbers) = numbers.split_at(gap.map_or(0, |index| index + 1));
+    let (released, live) = numbers.split_at(last_gap.map_or(0, |index| index + 1));
 
     let mut replay = Replay::new(keep_bytes, visit);
-    for number in numbers {
+    for number in live {
         if !should_continue() {
             return Err(LogError::Cancelled);
         }
-        let is_newest = Some(number) == numbers.last();
+        let is_newest = Some(number) == live.last();
         replay.replay_segment(dir, key, *number, is_newest)?;
     }
 
+    // The ignored segments can be reused, like the spare files.
     replay.tail.free = names.into_iter().filter(|name| name.starts_with(SPARE)).collect();
-    replay.tail.free.extend(released.iter().map(|number| segment_name(*number)));
+    replay.tail.free.extend(released.iter().copied().map(segment_name));
+
     let last_batch = std::mem::take(&mut replay.last_batch);
     let (mut recovered, tail) = replay.finish(released.last().copied())?;
 
@@ -236,14 +240,14 @@ fn open_segment<'a>(
     let mut window = Window::open(dir, name, SCAN_CHUNK_BYTES).map_err(read_error)?;
 
     let damaged = |offset| LogError::Damaged { file: name.to_owned(), offset };
-    let parsed = parse_segment(key, window.read_at(0, SEGMENT_HEAD).map_err(read_error)?);
-    let (head, key, generation) = parsed.map_err(|error| match error {
+    let block = window.read_at(0, SEGMENT_HEAD).map_err(read_error)?;
+    let (head, key, generation) = parse_segment(key, block).map_err(|error| match error {
         FormatError::Absent | FormatError::Damaged => damaged(0),
         FormatError::Version(found) => LogError::Version { file: name.to_owned(), found },
     })?;
 
     if head.number != number {
-        return Err(damaged(16)); // the offset of the number in the header
+        return Err(damaged(NUMBER_AT));
     }
     // A segment is renamed into place only after it is fully flushed, so a short one was truncated.
     if saturate::<u64>(window.length()) < head.size {
@@ -313,7 +317,8 @@ struct Replay<'a> {
     last_batch: LastBatch,
     /// The end offset of the most recently read segment.
     end: usize,
-    stop: Option<SegmentEnd>,
+    /// How the newest segment ends, once it has been read.
+    newest_end: Option<SegmentEnd>,
     /// The index of the last entry in the segments that no longer exist. All entries up to that
     /// index must have been purged.
     last_removed: Option<u64>,
@@ -332,7 +337,7 @@ impl<'a> Replay<'a> {
             tail: Tail::default(),
             last_batch: LastBatch::default(),
             end: 0,
-            stop: None,
+            newest_end: None,
             last_removed: None,
             last: None,
             last_entry: None,
@@ -350,12 +355,14 @@ impl<'a> Replay<'a> {
         let name = segment_name(number);
         let (mut segment, mut batch) = open_segment(dir, key, number, &name)?;
         self.replay_opening(&segment.opening)?;
+        // The size of 0 is replaced below, once the end of the segment is known.
         self.tail.index.start_segment(number, segment.salt, segment.generation, 0);
 
         let mut highest_index = 0;
         let mut end = SEGMENT_HEAD;
+        // The byte range of the last batch that is not a seal. The opening batch sets it first.
         let mut last_span = 0..0;
-        let is_absent = loop {
+        let is_next_absent = loop {
             // Do not treat a seal record as the last batch. Seals are optional, so no batch links
             // to them.
             if !is_seal(&batch) {
@@ -377,12 +384,15 @@ impl<'a> Replay<'a> {
         // The end of an older segment is checked against the next one's opening record instead.
         if is_newest {
             // Any data after a seal record is left over from before the file was reused.
-            let is_clean_end = is_absent || is_seal(&batch);
-            self.stop = Some(classify_end(&mut segment, end, batch.counter, is_clean_end)?);
+            let is_clean_end = is_next_absent || is_seal(&batch);
+            self.newest_end = Some(classify_end(&mut segment, end, batch.counter, is_clean_end)?);
 
+            // Keep the last batch, so that `make_durable` can write it again.
             let bytes = segment.window.read_at(last_span.start, last_span.len());
             let bytes = bytes.map_err(|source| io_error("reading", &name, source))?.to_vec();
             self.last_batch = LastBatch { offset: saturate(last_span.start), bytes };
+
+            // The segment is unused if its last batch is the opening record.
             self.tail.unused = (last_span.start == SEGMENT_HEAD).then_some(segment.opening);
         }
 
@@ -436,11 +446,13 @@ impl<'a> Replay<'a> {
             }
             Record::Vote(vote) => self.recovered.vote = Some(vote),
             Record::Truncate(after) => {
-                // `None` removes all entries, and is less than any index.
                 self.tail.index.truncate(after);
                 self.drop_cached(|index| after.is_none_or(|after| index > after));
+
+                // `None` sorts before every index, so a truncation of all entries clears these.
                 self.last_removed = self.last_removed.min(after);
                 self.last = self.last.min(after);
+
                 // If the first entry was truncated too, no entry is left.
                 let keeps_first = self.recovered.first <= after;
                 self.last_entry = if keeps_first { self.last_entry.min(after) } else { None };
@@ -448,6 +460,8 @@ impl<'a> Replay<'a> {
             Record::Purge(position) => {
                 self.recovered.purged = Some(position);
                 self.drop_cached(|index| index <= position.index);
+
+                // A purge can reach past the last entry, as it does when a snapshot is installed.
                 self.last = self.last.max(Some(position.index));
                 self.last_entry = self.last_entry.filter(|last| *last > position.index);
                 let after_purged = position.index.saturating_add(1);
@@ -489,11 +503,11 @@ impl<'a> Replay<'a> {
         self.kept_bytes = self.recovered.entries.iter().map(|(_, payload)| payload.len()).sum();
     }
 
-    /// Fails if the log is damaged or incomplete. `released` is the last segment before a gap in
-    /// the numbering, if there is one.
+    /// Returns the recovered state and the log's tail, or fails if the log is damaged or
+    /// incomplete. `released` is the last segment before a gap in the numbering, if there is one.
     fn finish(mut self, released: Option<u64>) -> Result<(Recovered, Tail), LogError> {
         let file = || segment_name(self.tail.last_number);
-        match self.stop {
+        match self.newest_end {
             Some(SegmentEnd::Damaged) => {
                 return Err(LogError::Damaged { file: file(), offset: self.end });
             }
@@ -503,16 +517,16 @@ impl<'a> Replay<'a> {
             Some(SegmentEnd::Clean) | None => {}
         }
 
+        // Entries are missing if the log does not resume right after the purged ones, or if a
+        // removed segment held an entry that was not purged.
         let purged = self.recovered.purged.map(|position| position.index);
-        let first = self.recovered.first;
-        // Fail if a removed segment had unpurged entries, or if there is a gap after the purged
-        // ones.
-        let gap = first.filter(|first| *first > purged.map_or(0, |index| index.saturating_add(1)));
-        let unpurged = self.last_removed.filter(|unpurged| purged < Some(*unpurged));
-        if let Some(first) = gap.or(unpurged) {
+        let expected_first = purged.map_or(0, |purged| purged.saturating_add(1));
+        let first_after_gap = self.recovered.first.filter(|first| *first > expected_first);
+        let last_lost = self.last_removed.filter(|last| purged.is_none_or(|purged| purged < *last));
+        if let Some(index) = first_after_gap.or(last_lost) {
             return Err(match released {
                 Some(number) => LogError::SegmentMissing { number: number + 1 },
-                None => LogError::EntriesMissing { first },
+                None => LogError::EntriesMissing { first: index },
             });
         }
 

@@ -61,7 +61,7 @@ pub struct LogWriter {
     queue: Option<Queue>,
     reader: LogReader,
     pulse: DiskActivity,
-    segments: Arc<AtomicUsize>,
+    segment_count: Arc<AtomicUsize>,
     renewal: KeySwitchHandle,
     thread: Option<JoinHandle<()>>,
 }
@@ -103,7 +103,7 @@ impl LogWriter {
     pub(super) fn start(setup: WriterSetup) -> Result<Self, LogError> {
         let WriterSetup { dir, key, options, entropy, fault, tail, state, mark, pulse } = setup;
         let reader = LogReader::new(Arc::clone(&dir), key.clone(), tail.index.clone());
-        let count = Arc::new(AtomicUsize::new(0));
+        let segment_count = Arc::new(AtomicUsize::new(0));
         let renewal = KeySwitchHandle::default();
         let mut writer = Writer {
             dir,
@@ -115,7 +115,7 @@ impl LogWriter {
             state,
             current: None,
             spare: None,
-            count: Arc::clone(&count),
+            segment_count: Arc::clone(&segment_count),
             renewal: renewal.clone(),
             index: tail.index,
             mark,
@@ -123,26 +123,24 @@ impl LogWriter {
             buffer: Vec::new(),
         };
 
-        writer.resume().map_err(|Fault { call, file, source }| LogError::Io {
-            call,
-            file,
-            source,
-        })?;
+        if let Err(Fault { call, file, source }) = writer.resume() {
+            return Err(LogError::Io { call, file, source });
+        }
 
         // A simulation runs the writer as a task instead of a thread.
         if let Some(simulation) = simulation::simulation() {
             let queue = Some(Queue::Simulated(simulated::start(writer, fault, simulation)));
-            return Ok(Self { queue, reader, pulse, segments: count, renewal, thread: None });
+            return Ok(Self { queue, reader, pulse, segment_count, renewal, thread: None });
         }
 
-        let (queue, submissions) = mpsc::channel();
+        let (sender, submissions) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("log".into())
             .spawn(move || writer.run_until_dropped(submissions, fault))
             .map_err(|source| io_error("starting the writer for", "log", source))?;
 
-        let queue = Some(Queue::Thread(queue));
-        Ok(Self { queue, reader, pulse, segments: count, renewal, thread: Some(thread) })
+        let queue = Some(Queue::Thread(sender));
+        Ok(Self { queue, reader, pulse, segment_count, renewal, thread: Some(thread) })
     }
 
     pub fn reader(&self) -> LogReader {
@@ -156,7 +154,7 @@ impl LogWriter {
 
     /// Returns the number of segments in use. Each restart adds one, and purging releases them.
     pub fn segments(&self) -> usize {
-        self.segments.load(Ordering::Relaxed)
+        self.segment_count.load(Ordering::Relaxed)
     }
 
     /// Returns the handle that requests a new segment under the newest disk key.
@@ -236,7 +234,7 @@ struct Writer {
     /// The thread that is zeroing a file for the next segment.
     spare: Option<JoinHandle<Result<String, Fault>>>,
     /// The number of segments, shared with the code that decides when to purge.
-    count: Arc<AtomicUsize>,
+    segment_count: Arc<AtomicUsize>,
     renewal: KeySwitchHandle,
     index: Index,
     mark: Mark,
@@ -377,10 +375,12 @@ impl Writer {
             Record::Vote(vote) => self.state.vote = Some(*vote),
             Record::Truncate(after) => {
                 self.index.truncate(*after);
+                // `None` sorts before every index, so a truncation of all entries clears `last`.
                 self.state.last = self.state.last.min(*after);
             }
             Record::Purge(position) => {
                 self.state.purged = Some(*position);
+                // A purge can reach past the last entry, as it does when a snapshot is installed.
                 self.state.last = self.state.last.max(Some(position.index));
             }
             Record::Committed(position) => self.state.committed = Some(*position),
@@ -388,19 +388,21 @@ impl Writer {
         }
     }
 
-    /// Starts a new segment if the buffer does not fit in the current one. Call this before the
-    /// records update the state, because the opening record must not include their effects.
+    /// Starts a new segment if the buffer does not fit in the current one, or if a switch to the
+    /// newest disk key was requested. Call this before the records update the state, because the
+    /// opening record must not include their effects.
     fn ensure_capacity(&mut self) -> Result<(), Fault> {
         let length = saturate::<u64>(self.buffer.len().next_multiple_of(BATCH_ALIGN));
         let current = self.current.as_ref().expect("there is a segment after start");
         // Reserve one block, so that a seal record still fits after the segment's last batch.
         let is_full =
             current.offset + length + saturate::<u64>(BATCH_ALIGN) > self.options.segment_bytes;
-        let is_renewed = self.renewal.0.swap(false, Ordering::Acquire);
-        if is_full || is_renewed {
+        let must_switch_key = self.renewal.0.swap(false, Ordering::Acquire);
+
+        if is_full || must_switch_key {
             // Set the batch aside, because the opening record is built in the same buffer.
             let batch = std::mem::take(&mut self.buffer);
-            if is_renewed {
+            if must_switch_key {
                 // The spare files and the mark must not stay under the old disk key.
                 self.remove_spare_files()?;
                 let newest = self.segments.back().map_or(0, |(number, _)| *number);
@@ -449,6 +451,7 @@ impl Writer {
 
     /// Starts a new segment, flushing its header and opening record before renaming it into place.
     fn start_next_segment(&mut self) -> Result<(), Fault> {
+        // At startup there is no current segment, and recovery has already set these fields.
         if let Some(current) = self.current.take() {
             self.state.previous = self.segments.back().map_or(0, |(number, _)| *number);
             self.state.previous_counter = current.last_counter;
@@ -463,6 +466,8 @@ impl Writer {
         let head = SegmentHead { number, size: self.options.segment_bytes, salt };
         let generation = self.key.disk_key.newest();
         let (mut bytes, key) = encode_segment(&self.key, head, generation);
+
+        // The opening record is batch 1, because nonce 0 belongs to the header.
         start_batch(&mut self.buffer);
         encode(&Record::Open(self.state), &mut self.buffer);
         let tag = finish_batch(&key, 1, &self.state.previous_tag, &mut self.buffer);
@@ -480,8 +485,9 @@ impl Writer {
 
         let offset = saturate::<u64>(SEGMENT_HEAD + self.buffer.len());
         self.index.start_segment(number, salt, generation, self.options.segment_bytes);
+        // The highest entry index stays 0 until the segment gets an entry.
         self.segments.push_back((number, 0));
-        self.count.store(self.segments.len(), Ordering::Relaxed);
+        self.segment_count.store(self.segments.len(), Ordering::Relaxed);
 
         // The opening record has used counter 1. It needs no seal, because it can never be torn.
         self.current = Some(Segment {
@@ -570,14 +576,15 @@ impl Writer {
             && highest_index <= purged.index
         {
             let name = segment_name(number);
+
             // Do not reuse a segment that uses an older disk key or dates from an earlier run. In
             // the second case, its unused space was freed and would have to be allocated again on
             // each flush.
-            let current_kind = (self.key.disk_key.newest(), self.options.segment_bytes);
-            let is_usable = self.index.generation_and_size(number) == Some(current_kind);
+            let required = (self.key.disk_key.newest(), self.options.segment_bytes);
+            let is_reusable = self.index.generation_and_size(number) == Some(required);
 
             self.index.release(number);
-            let released = if self.free.len() < FREE_MAX && is_usable {
+            let released = if self.free.len() < FREE_MAX && is_reusable {
                 let spare_name = format!("{SPARE}{number:016x}");
                 let renamed = self.dir.rename(&name, &spare_name);
                 self.free.push_back(spare_name);
@@ -589,7 +596,7 @@ impl Writer {
             self.segments.pop_front();
         }
 
-        self.count.store(self.segments.len(), Ordering::Relaxed);
+        self.segment_count.store(self.segments.len(), Ordering::Relaxed);
         self.dir.flush().map_err(|source| fault("flushing", "log", source))
     }
 }
