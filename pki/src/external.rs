@@ -9,7 +9,7 @@ use rcgen::IsCa;
 use serde_json::{Value, json};
 use x509_parser::extensions::GeneralName;
 
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, ValidityError};
 use crate::cross;
 use crate::identity::{self, IdentityError};
 use crate::key::SigningKey;
@@ -164,9 +164,12 @@ pub fn parse_cross_response(
     if !cross.names_issuer(&issuer) || !cross.is_signed_by(&issuer) {
         return Err(CaResponseError::Certificate(IdentityError::Signature));
     }
-    if cross.check_validity(now_secs).is_err() {
-        return Err(CaResponseError::Due);
-    }
+    cross.check_validity(now_secs).map_err(|error| {
+        CaResponseError::Certificate(match error {
+            ValidityError::Early { secs } => IdentityError::NotYetValid { secs },
+            ValidityError::Late { secs } => IdentityError::Expired { secs },
+        })
+    })?;
 
     Ok(pem::format(pem::CERTIFICATE, &cross_der))
 }

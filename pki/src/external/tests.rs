@@ -171,4 +171,14 @@ fn external_cross_certificate_is_validated() {
         matches!(no_root, Err(CaResponseError::Certificate(IdentityError::Root(_)))),
         "{no_root:?}"
     );
+
+    let certificate = Certificate::read_authority(&cross).unwrap();
+    for (now_secs, expected) in [
+        (certificate.not_before_secs - 2, IdentityError::NotYetValid { secs: 2 }),
+        (certificate.not_after_secs + 3, IdentityError::Expired { secs: 3 }),
+    ] {
+        let result =
+            parse_cross_response(response(&cross).as_bytes(), &new.pem, &old.pem, now_secs);
+        assert_eq!(result, Err(CaResponseError::Certificate(expected)));
+    }
 }
