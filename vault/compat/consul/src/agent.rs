@@ -128,7 +128,8 @@ async fn mark_unchecked(
         ..InstanceCheck::default()
     });
 
-    // If the instance is at one of its limits and cannot take the check, remove it instead.
+    // Remove the instance if the check cannot be added for any reason, such as a limit. A missing
+    // instance is safer than one that keeps passing after it has died.
     if client.register(instance).await.is_err() {
         client.deregister(v1::DeregisterRequest { id: id.to_owned(), node: None }).await?;
     }
