@@ -107,7 +107,9 @@ pub(crate) async fn info(backend: &Backend) -> HttpResult {
     ok(&info)
 }
 
-/// Returns the `Swarm` section of `/info`. A failure is reported in its `Error` field.
+/// Returns the `Swarm` section of `/info`. If the status call fails for any reason, the node is
+/// shown as "inactive" with no error. The `Error` field reports only that the node is locked, or
+/// that a manager could not fetch the nodes or the cluster.
 async fn swarm_info(backend: &Backend) -> Value {
     let status = swarm::status(backend).await;
     let (state, is_manager) = node_state(status.as_ref());
