@@ -71,6 +71,8 @@ pub enum SpecError {
     NoCommand,
     #[error("command argument {0} contains a NUL byte")]
     NulInCommand(usize),
+    #[error("health check argument {0} contains a NUL byte")]
+    NulInHealthCheck(usize),
     #[error("environment entry {0} is not in the form NAME=value")]
     BadEnvironment(usize),
     #[error("environment secret {0} has an invalid variable name or file name")]
@@ -97,9 +99,11 @@ impl CheckedSpec {
         if spec.command.first().is_none_or(String::is_empty) {
             return Err(SpecError::NoCommand);
         }
-        let mut arguments = spec.command.iter().chain(&spec.test);
-        if let Some(index) = arguments.position(|argument| argument.contains('\0')) {
+        if let Some(index) = spec.command.iter().position(|argument| argument.contains('\0')) {
             return Err(SpecError::NulInCommand(index));
+        }
+        if let Some(index) = spec.test.iter().position(|argument| argument.contains('\0')) {
+            return Err(SpecError::NulInHealthCheck(index));
         }
 
         if let Some(index) = spec.env.iter().position(|entry| parse_variable(entry).is_none()) {

@@ -42,13 +42,14 @@ fn spec_round_trips() {
 
 #[test]
 fn invalid_specs_are_rejected() {
-    let rows: [(LaunchSpec, SpecError); 12] = [
+    let rows: [(LaunchSpec, SpecError); 13] = [
         (LaunchSpec { command: vec![], ..minimal_spec() }, SpecError::NoCommand),
         (LaunchSpec { command: vec![String::new()], ..minimal_spec() }, SpecError::NoCommand),
         (
             LaunchSpec { command: vec!["a".into(), "b\0".into()], ..minimal_spec() },
             SpecError::NulInCommand(1),
         ),
+        (LaunchSpec { test: vec!["a\0".into()], ..minimal_spec() }, SpecError::NulInHealthCheck(0)),
         (LaunchSpec { env: vec!["A".into()], ..minimal_spec() }, SpecError::BadEnvironment(0)),
         (LaunchSpec { env: vec!["=A".into()], ..minimal_spec() }, SpecError::BadEnvironment(0)),
         (LaunchSpec { workdir: "a/b".into(), ..minimal_spec() }, SpecError::BadPath("a/b".into())),
