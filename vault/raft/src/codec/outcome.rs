@@ -248,22 +248,22 @@ fn decode_refusal(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         }
         StoredRefusal::NoVersion(details) => Refusal::NoVersion {
             kind: decode_kind(details.kind)?,
-            name: SecretName::parse(&details.name)?,
+            name: SecretName::parse_stored(&details.name)?,
             version: VersionRef::parse(&details.version)?,
         },
         StoredRefusal::NoPrevious(details) => Refusal::NoPrevious {
             kind: decode_kind(details.kind)?,
-            name: SecretName::parse(&details.name)?,
+            name: SecretName::parse_stored(&details.name)?,
         },
         StoredRefusal::VersionNeeded(details) => decode_version_needed(details)?,
         StoredRefusal::VersionHeld(details) => decode_held(details)?,
         StoredRefusal::TooManyLabels(details) => Refusal::TooManyLabels {
             kind: decode_kind(details.kind)?,
-            name: SecretName::parse(&details.name)?,
+            name: SecretName::parse_stored(&details.name)?,
         },
         StoredRefusal::NamedTwice(details) => Refusal::NamedTwice {
             kind: decode_kind(details.kind)?,
-            name: SecretName::parse(&details.name)?,
+            name: SecretName::parse_stored(&details.name)?,
         },
         StoredRefusal::LastManager(_) => Refusal::LastManager,
         StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: NodeId::parse(&id)? },

@@ -589,3 +589,19 @@ fn outcomes_round_trip() {
         assert_eq!(decode_outcome(Some(stored)).unwrap(), outcome);
     }
 }
+
+#[test]
+fn refusals_that_name_consul_folders_round_trip() {
+    let kind = ObjectKind::Config;
+    let folder = SecretName::parse_stored("consul/a/").unwrap();
+    for refusal in [
+        Refusal::NoVersion { kind, name: folder.clone(), version: VersionRef::Number(3) },
+        Refusal::NoPrevious { kind, name: folder.clone() },
+        Refusal::TooManyLabels { kind, name: folder.clone() },
+        Refusal::NamedTwice { kind, name: folder },
+    ] {
+        let outcome = Outcome::Refused(refusal);
+        let stored = encode_outcome(&outcome);
+        assert_eq!(decode_outcome(Some(stored)).unwrap(), outcome);
+    }
+}
