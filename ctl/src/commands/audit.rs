@@ -23,8 +23,8 @@ use crate::lines::LineFormat;
 use crate::page::Page;
 use crate::{clock, out};
 
-/// The calls that count as reading a value. They include those that give it to a service, because a
-/// service can print the value and not every file open is recorded.
+/// The calls that count as reading a value. They include those that give it to a service or volume,
+/// because a program can print the value and not every file open is recorded.
 const READ_CALLS: [&str; 10] = [
     "Secrets/Read",
     "Secrets/Copy",

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coffer_core::access::Call;
 use coffer_core::name::Folded;
 
 use super::{CODE_INCOMPLETE, record};
@@ -123,20 +124,20 @@ impl Summary {
             return;
         }
 
-        // Classify the record by the method at the end of its call, such as `Copy`.
-        let access = match record.call.rsplit('/').next() {
+        let (access, grantee_kind) = match Call::from_path(&record.call) {
             // The outcome is a gRPC status code, so 0 means success.
-            _ if record.outcome != 0 => "refused",
-            Some("CreateService" | "UpdateService") => "granted",
-            Some("Copy") => "copied",
-            _ => "read",
+            _ if record.outcome != 0 => ("refused", None),
+            Some(Call::ServicesCreate | Call::ServicesUpdate) => ("granted", Some("service")),
+            Some(Call::VolumesCreate | Call::VolumesUpdate) => ("granted", Some("volume")),
+            Some(Call::SecretsCopy) => ("copied", None),
+            _ => ("read", None),
         };
-        // The record of a grant lists the service before its secrets.
-        if access == "granted"
-            && let Some(service) = record.objects.first()
+        // The record of a grant lists the service or volume before its secrets.
+        if let Some(kind) = grantee_kind
+            && let Some(grantee) = record.objects.first()
         {
-            let name = if service.name.is_empty() { &service.id } else { &service.name };
-            reader = format!("{reader} to service/{name}");
+            let name = if grantee.name.is_empty() { &grantee.id } else { &grantee.name };
+            reader = format!("{reader} to {kind}/{name}");
         }
 
         // Bound the memory that a log with very many readers takes.
@@ -168,5 +169,41 @@ impl Summary {
             rows.push(Row { cells, labels: Labels::new(), mark: "" });
         }
         Listing { columns: COLUMNS, rows }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_proto::v1::AuditObject;
+
+    use super::*;
+
+    #[test]
+    fn grants_name_their_service_or_volume() {
+        let objects = ["shop", "pw"]
+            .map(|name| AuditObject { name: name.to_owned(), ..AuditObject::default() });
+        for (call, outcome, reader, access) in [
+            (Call::ServicesCreate, 0, "lea to service/shop", "granted"),
+            (Call::ServicesUpdate, 0, "lea to service/shop", "granted"),
+            (Call::VolumesCreate, 0, "lea to volume/shop", "granted"),
+            (Call::VolumesUpdate, 0, "lea to volume/shop", "granted"),
+            (Call::VolumesCreate, 7, "lea", "refused"),
+            (Call::SecretsCopy, 0, "lea", "copied"),
+            (Call::SecretsRead, 0, "lea", "read"),
+        ] {
+            let record = AuditRecord {
+                call: call.path().to_owned(),
+                identity: "lea".to_owned(),
+                objects: objects.to_vec(),
+                outcome,
+                ..AuditRecord::default()
+            };
+            let mut summary = Summary::default();
+            summary.add(&record, &["pw".to_owned()]);
+
+            let lines: Vec<_> =
+                summary.lines.keys().map(|key| (key.reader.as_str(), key.access)).collect();
+            assert_eq!(lines, [(reader, access)], "{call:?}");
+        }
     }
 }

@@ -117,7 +117,7 @@ const BRIEF_READ: &str = "(: </run/secrets/pw);";
 fn wait_for_audited_opens(node: &Node, opens: u32) -> String {
     wait_for("every open is audited", || {
         let readers = as_root(node, "audit reads --format {{.Times}}:{{.Reader}} pw");
-        let lines = readers.lines().filter(|line| !line.ends_with("to service/shop"));
+        let lines = readers.lines().filter(|line| !line.ends_with("to volume/shop"));
         let counts = lines.filter_map(|line| line.split(':').next()?.parse().ok());
         (counts.fold(0, u32::saturating_add) >= opens).then_some(readers)
     })
