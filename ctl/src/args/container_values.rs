@@ -194,7 +194,7 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
         let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (published, target) = ports.split_once(':').unwrap_or(("0", ports));
         let protocol = parse_protocol(protocol)?;
-        let target = parse_port_number(target)?;
+        let target = parse_target_port(target)?;
         let published = parse_port_number(published)?;
         return Ok(Port { protocol, target, published, is_mesh: false });
     }
@@ -206,17 +206,25 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
             field.split_once('=').ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
         let key = key.to_lowercase();
         match key.as_str() {
-            "target" => port.target = parse_port_number(value)?,
+            "target" => port.target = parse_target_port(value)?,
             "published" => port.published = parse_port_number(value)?,
             "protocol" => port.protocol = parse_protocol(value)?,
             // There is no routing mesh, so `host` is the only mode.
             "mode" if value == "host" => {}
-            "mode" => return Err(ValueError::Ingress),
+            "mode" if value == "ingress" => return Err(ValueError::Ingress),
+            "mode" => return Err(ValueError::Value { key, value: value.to_owned() }),
             _ => return Err(ValueError::UnknownField { key, field: field.to_owned() }),
         }
     }
 
     if port.target == 0 { Err(ValueError::TargetMissing) } else { Ok(port) }
+}
+
+fn parse_target_port(text: &str) -> Result<u16, ValueError> {
+    match parse_port_number(text)? {
+        0 => Err(ValueError::Value { key: "target".to_owned(), value: text.to_owned() }),
+        port => Ok(port),
+    }
 }
 
 fn parse_port_number(text: &str) -> Result<u16, ValueError> {
@@ -312,12 +320,18 @@ mod tests {
     fn ports_and_ulimits_parse_like_docker() {
         let port =
             |protocol, target, published| Ok(Port { protocol, target, published, is_mesh: false });
+        let invalid = |key: &str, value: &str| {
+            Err(ValueError::Value { key: key.to_owned(), value: value.to_owned() })
+        };
         for (text, expected) in [
             ("80", port(Protocol::Tcp, 80, 0)),
             ("8080:80", port(Protocol::Tcp, 80, 8080)),
             ("53:53/udp", port(Protocol::Udp, 53, 53)),
             ("mode=host,published=8080,target=80,protocol=SCTP", port(Protocol::Sctp, 80, 8080)),
             ("target=80,mode=ingress", Err(ValueError::Ingress)),
+            ("target=80,mode=hots", invalid("mode", "hots")),
+            ("8080:0", invalid("target", "0")),
+            ("target=0", invalid("target", "0")),
             ("published=80", Err(ValueError::TargetMissing)),
             ("a:80", Err(ValueError::Port)),
             ("80/icmp", Err(ValueError::Port)),
