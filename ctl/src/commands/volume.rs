@@ -294,8 +294,8 @@ pub(super) async fn wait_for_nodes(
         show::warn_about_nodes(&volume);
         if volume.state() == VolumeState::Failed || has_pending_node(&volume) {
             return Err(Failure::new(format_args!(
-                "the change was saved, and the nodes keep trying: see \
-                 'coffer volume inspect --pretty {name}'"
+                "volume {name} is not up to date on every node. The change was saved, and the \
+                 nodes keep trying: see 'coffer volume inspect --pretty {name}'"
             )));
         }
     }

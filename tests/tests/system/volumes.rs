@@ -210,7 +210,8 @@ fn broken_volume_keeps_its_files_across_a_restart() {
     assert!(run(node, "volume inspect --pretty shop").contains("config app: line 1"));
 
     // A grant can still be removed, and a certificate renewed.
-    assert_refused(&try_run(node, "volume update shop --secret-rm extra", ""), "was saved");
+    let update = try_run(node, "volume update shop --secret-rm extra", "");
+    assert_refused(&update, "volume shop is not up to date on every node. The change was saved");
     assert_eq!(load(node, "extra"), None);
     run(node, "cert renew shop");
     assert!(load(node, "tls.key.pem").unwrap() != key, "the key was not renewed");
