@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::v1;
+use crate::{spec, v1};
 
 /// Maps each enum variant to the word shown to users and to the clients of compatibility APIs.
 macro_rules! words {
@@ -41,6 +41,13 @@ impl v1::Secret {
             template_driver: String::new(),
         };
         self.spec.as_ref().unwrap_or(&EMPTY)
+    }
+}
+
+impl spec::Grant {
+    /// Returns `secret` or `config`.
+    pub fn class_word(&self) -> &'static str {
+        if self.class == 0 { "secret" } else { "config" }
     }
 }
 

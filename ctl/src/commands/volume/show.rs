@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use coffer_core::service::container_name::{ContainerName, Owner};
 use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::words::truncated_list;
-use coffer_proto::spec::Environment;
+use coffer_proto::spec::{Environment, Grant};
 use coffer_proto::v1::{
     HeldCertificates, HeldVersion, HolderState, Volume, VolumeHolder, VolumeNode, VolumePlacement,
     VolumeState,
@@ -204,21 +204,16 @@ struct Entry {
 fn files(volume: &Volume) -> Vec<Entry> {
     let spec = volume.spec.clone().unwrap_or_default();
     let field_sources = environment(volume).field_sources;
-    let grants = spec.grants.into_iter().map(|grant| Entry {
+    let grants = spec.grants.into_iter().map(|grant| {
         // Only a secret that is granted whole, and not as one variable, has its fields expanded.
-        has_field_variables: grant.field.is_empty()
+        let has_field_variables = grant.field.is_empty()
             && grant.variable.is_empty()
-            && field_sources.iter().any(|source| source.secret == grant.secret),
-        path: grant.target,
-        // The protocol encodes a secret's class as 0, and a config's as 1.
-        kind: if grant.class == 0 { "secret" } else { "config" },
-        source: if grant.field.is_empty() {
-            grant.name
-        } else {
-            format!("{} (field {})", grant.name, grant.field)
-        },
-        selector: grant.version,
-        variable: grant.variable,
+            && field_sources.iter().any(|source| source.secret == grant.secret);
+        let kind = grant.class_word();
+        let Grant { name, field, target: path, version: selector, variable, .. } = grant;
+        let source = if field.is_empty() { name } else { format!("{name} (field {field})") };
+
+        Entry { path, kind, source, selector, variable, has_field_variables }
     });
 
     let certificates = spec.certificates.into_iter().map(|grant| Entry {

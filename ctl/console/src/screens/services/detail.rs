@@ -8,7 +8,6 @@ use axum::extract::State;
 use axum::response::Response;
 use coffer_core::words::quoted;
 use coffer_proto::bound::MESSAGE_MEMORY_BYTES_MAX;
-use coffer_proto::spec::Grant;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_proto::v1::{self, ServiceAndTasks, TaskState};
 use futures_util::{StreamExt as _, stream};
@@ -153,8 +152,4 @@ fn state(task: &v1::Task) -> Badge {
         TaskState::Running => Tone::Good.badge("Running"),
         _ => Tone::Info.badge("Starting"),
     }
-}
-
-pub(super) fn class(grant: &Grant) -> &'static str {
-    if grant.class == 0 { "secret" } else { "config" }
 }

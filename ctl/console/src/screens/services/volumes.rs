@@ -9,7 +9,7 @@ use coffer_proto::v1::volumes_client::VolumesClient;
 use coffer_proto::v1::{self, HolderState, VolumeState};
 use futures_util::{StreamExt as _, stream};
 
-use super::detail::{BACKLOG_MAX, ROWS_MAX, Selection, class};
+use super::detail::{BACKLOG_MAX, ROWS_MAX, Selection};
 use super::{Kind, PAGE_ROWS, Paging, ServiceList, Summary, VOLUMES};
 use crate::cluster::{Cluster, call};
 use crate::error::ConsoleError;
