@@ -182,7 +182,7 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         ("Step:", status.step().to_string()),
         ("Failed attempts:", count_or_blank(status.failures)),
         ("Next attempt:", time_or_blank(status.retry_at)),
-        ("Trouble:", status.problem.clone()),
+        ("Problem:", status.problem.clone()),
         ("Waits for:", waits_for.to_owned()),
     ];
 
@@ -197,4 +197,16 @@ fn time_or_blank(time: i64) -> String {
 
 fn count_or_blank(count: u32) -> String {
     if count == 0 { String::new() } else { count.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pretty_schedule_labels_its_problem() {
+        let status = RotationStatus { problem: "no job".to_owned(), ..RotationStatus::default() };
+        let text = pretty(&status);
+        assert!(text.contains(" Problem:          no job\n"), "{text}");
+    }
 }
