@@ -79,7 +79,7 @@ pub(crate) enum SecretError {
         "destroying a version requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
     ConfirmationRequired,
-    #[error("canceled; nothing was destroyed")]
+    #[error("canceled; nothing was changed")]
     Cancelled,
 }
 

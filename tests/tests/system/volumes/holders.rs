@@ -240,6 +240,7 @@ fn second_rollback_names_its_target_and_asks() {
     for (input, value) in [(b"n\n", "bad"), (b"y\n", "good")] {
         let screen = type_in_terminal(node, "", "secret rollback pw", input);
         assert!(screen.contains("Roll back pw from v2 to v1?"), "{screen}");
+        assert_eq!(screen.contains("nothing was changed"), input == b"n\n", "{screen}");
         assert_eq!(as_root(node, "secret read pw"), value);
     }
 }
