@@ -82,7 +82,10 @@ impl Draft {
                 _ => continue,
             };
             if let Err(reason) = self.insert(name, Edit { value: new_value, line: None }) {
-                self.problems.push(format!("In new row {new_row_number}, {reason}."));
+                self.problems.push(match action {
+                    "add" => format!("In new row {new_row_number}, {reason}."),
+                    _ => format!("In an edited or removed row, {reason}."),
+                });
             }
         }
     }
@@ -129,5 +132,21 @@ impl Draft {
         }
         self.edits.insert(name.to_owned(), edit);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_added_rows_are_called_new() {
+        let form = [("folder", "prod"), ("add:", "x"), ("remove:A", ""), ("set:A", "x")];
+        let form: Pairs = form.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let expected = [
+            "In new row 1, the name is missing.",
+            "In an edited or removed row, A is also edited in another row of the table.",
+        ];
+        assert_eq!(Draft::parse(&form).unwrap().problems, expected);
     }
 }
