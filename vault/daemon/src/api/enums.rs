@@ -11,7 +11,6 @@ use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::rotation::RoundStep;
 use coffer_core::service::holder::HolderState;
 use coffer_core::service::volume::{CopyState, HolderKind, OnRotation};
-use coffer_core::state::command::ObjectKind;
 use coffer_core::state::event::EventAction;
 use coffer_core::state::{CertificateStatus, ChangeState, CreationKind, NextStep};
 use coffer_pki::rotation::Phase;
@@ -63,18 +62,4 @@ to_wire! {
     RoundStep => RoundStep { Idle, Waiting, Testing, Canary, Halted }
     TimelineKind => TimelineKind { Authority, Node, Service, Acme, Issued, Stored }
     Verdict => AccessRequestStatus { Approved, Denied, Withdrawn }
-}
-
-impl ToWire for ObjectKind {
-    fn to_wire(&self) -> i32 {
-        i32::from(match self {
-            Self::Secret => v1::ObjectKind::Secret,
-            Self::Config => v1::ObjectKind::Config,
-            Self::Service => v1::ObjectKind::Service,
-            Self::Volume => v1::ObjectKind::Volume,
-            Self::Node => v1::ObjectKind::Node,
-            Self::Cluster => v1::ObjectKind::Swarm,
-            Self::Token => v1::ObjectKind::Token,
-        })
-    }
 }

@@ -23,6 +23,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::wire::encode_object_kind;
+
 /// The name of the audit log that records each time a secret file is opened. Every node has one.
 pub const OPENS: &str = "opens";
 /// The maximum number of records per page.
@@ -145,8 +147,7 @@ fn encode_objects(record: &Record) -> Vec<v1::AuditObject> {
     for (id, version) in record.touched.iter().zip(versions) {
         // A record has the kind and name of an object only if the call removed it.
         let removed = record.removed.iter().find(|object| object.id == *id);
-        let kind = removed.and_then(|object| v1::ObjectKind::from_word(&object.kind.to_string()));
-        let kind = kind.unwrap_or_default().into();
+        let kind = removed.map_or_default(|object| encode_object_kind(object.kind)).into();
         let name = removed.map_or_default(|object| object.name.clone());
         objects.push(v1::AuditObject { id: id.to_string(), kind, name, version });
     }

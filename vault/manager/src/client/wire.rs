@@ -1,8 +1,9 @@
-//! Conversions for durations, line counts and ports in the node protocol.
+//! Conversions for durations, line counts, ports and object kinds in the node protocol and the API.
 
 use coffer_core::number::saturate;
 use coffer_core::service::{Keyword, Port, Protocol};
-use coffer_proto::swarmkit;
+use coffer_core::state::command::ObjectKind;
+use coffer_proto::{swarmkit, v1};
 
 /// Converts a protocol duration to nanoseconds.
 pub fn period_to_nanos(time: Option<swarmkit::Period>) -> u64 {
@@ -48,6 +49,18 @@ pub fn decode_port(port: &swarmkit::PortConfig) -> Option<Port> {
         published: port.published_port.try_into().ok()?,
         is_mesh: false,
     })
+}
+
+pub fn encode_object_kind(kind: ObjectKind) -> v1::ObjectKind {
+    match kind {
+        ObjectKind::Secret => v1::ObjectKind::Secret,
+        ObjectKind::Config => v1::ObjectKind::Config,
+        ObjectKind::Service => v1::ObjectKind::Service,
+        ObjectKind::Volume => v1::ObjectKind::Volume,
+        ObjectKind::Node => v1::ObjectKind::Node,
+        ObjectKind::Cluster => v1::ObjectKind::Swarm,
+        ObjectKind::Token => v1::ObjectKind::Token,
+    }
 }
 
 #[cfg(test)]

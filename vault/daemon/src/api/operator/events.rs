@@ -6,6 +6,7 @@ use std::time::Duration;
 use coffer_core::access::{Kind, Verb};
 use coffer_core::number::saturate;
 use coffer_core::state::event::{Change, Event};
+use coffer_manager::client::wire::encode_object_kind;
 use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_proto::v1::events_server::Events as EventsService;
@@ -147,7 +148,7 @@ fn message(event: Event) -> v1::Event {
     v1::Event {
         index: event.index,
         at: saturate(event.at.nanos()),
-        kind: event.kind.to_wire(),
+        kind: encode_object_kind(event.kind).into(),
         action: event.action.to_wire(),
         id: event.id.to_string(),
         name: event.name.to_string(),

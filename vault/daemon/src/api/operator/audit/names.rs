@@ -9,11 +9,11 @@ use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::name::Folded;
 use coffer_core::state::State;
+use coffer_manager::client::wire::encode_object_kind;
 use coffer_proto::v1::{self, AuditObject, ObjectKind};
 
 use super::merge::{Merge, Source};
 use super::nodes::{AuditFetcher, AuditNode};
-use crate::api::enums::ToWire as _;
 
 /// The number of removed objects whose names are cached per query.
 const CACHED_NAMES_MAX: usize = 4_096;
@@ -46,7 +46,8 @@ fn may_see(permissions: &Permissions, object: &AuditObject) -> bool {
 
 fn existing_object(state: &State, text: &str) -> Option<AuditObject> {
     let (kind, name) = state.describe_object(ObjectId::parse(text).ok()?)?;
-    Some(AuditObject { id: text.to_owned(), kind: kind.to_wire(), name, version: 0 })
+    let kind = encode_object_kind(kind).into();
+    Some(AuditObject { id: text.to_owned(), kind, name, version: 0 })
 }
 
 impl NameResolver {
