@@ -234,29 +234,36 @@ impl Renewer {
             }
         }
 
-        let mut switch_result = Ok(());
-        let changes_files = !changed.is_empty();
-        if changes_files {
-            notifier.wait_for_load().await;
-            let result = apply(updates, renewed.clone(), changes_files).await;
-            switch_result = result.map_err(Status::internal);
-        }
-
-        if switch_result.is_ok() {
-            // Keep the copy even if no file has changed, because its revisions may be newer.
-            self.held = renewed;
-            for index in changed {
-                // The program has to be notified again, even with a signal that it got before.
-                self.slots[index].notification.make_due();
-                self.sent.clear();
-            }
-        }
+        let switch_result = self.switch(renewed, &changed, notifier, updates).await;
 
         // If the files could not be switched, every request of this round counts as failed.
         for (index, response) in due.into_iter().zip(responses) {
             let outcome = switch_result.clone().and(response);
             self.slots[index].schedule_request(outcome, &self.held[index]);
         }
+    }
+
+    /// Switches the task to `renewed`. `changed` indexes the certificates that have new files.
+    async fn switch(
+        &mut self,
+        renewed: Vec<HeldCertificate>,
+        changed: &[usize],
+        notifier: &Notifier,
+        updates: &mpsc::Sender<Update>,
+    ) -> Result<(), Status> {
+        if !changed.is_empty() {
+            notifier.wait_for_load().await;
+            apply(updates, renewed.clone(), true).await.map_err(Status::internal)?;
+        }
+
+        // Keep the copy even if no file has changed, because its revisions may be newer.
+        self.held = renewed;
+        for index in changed {
+            // The program has to be notified again, even with a signal that it got before.
+            self.slots[*index].notification.make_due();
+            self.sent.clear();
+        }
+        Ok(())
     }
 
     /// Sends the notifications that are due. Returns whether any succeeded.
