@@ -26,7 +26,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 pub async fn wait_until_removed(manager: &Manager) -> bool {
     let mut leadership = manager.consensus().watch_is_leader();
     tokio::select! {
-        () = Box::pin(probe_until_removed(manager)) => true,
+        () = Box::pin(start_raft_then_probe(manager)) => true,
         never = Box::pin(probe_silent_learners(manager)) => match never {},
         _ = leadership.wait_for(|_| false) => false,
     }
@@ -45,13 +45,9 @@ async fn probe_silent_learners(manager: &Manager) -> Infallible {
 }
 
 /// Starts Raft, and then probes the peers whenever necessary, until this manager is removed.
-async fn probe_until_removed(manager: &Manager) {
+async fn start_raft_then_probe(manager: &Manager) {
     if !manager.dialer().is_raft_started() {
-        // Probe the peers before starting Raft, because this manager still accepts the key of any
-        // manager that was removed while it was offline. The wait is limited, so that a majority
-        // can start serving even if some peers never respond.
-        timeout(START_PROBE_MAX, Box::pin(wait_for_all_peers(manager))).await.ok();
-        manager.dialer().start_raft();
+        start_raft(manager).await;
     }
 
     let mut next_probe_at = Instant::now();
@@ -72,11 +68,8 @@ async fn probe_until_removed(manager: &Manager) {
                 return;
             }
 
-            // Stop serving if the peers have gone on with a different history from this manager's.
-            if !has_leader && is_abandoned(manager, &replies) {
-                let is_listed =
-                    replies.iter().any(|reply| reply.has_other_history && reply.reports_membership);
-                manager.consensus().record_conflict(is_listed).await;
+            if !has_leader {
+                check_for_conflict(manager, &replies).await;
             }
             next_probe_at = Instant::now() + PROBE_EVERY;
 
@@ -92,6 +85,14 @@ async fn probe_until_removed(manager: &Manager) {
 
         sleep(CHECK_EVERY).await;
     }
+}
+
+async fn start_raft(manager: &Manager) {
+    // Probe the peers before starting Raft, because this manager still accepts the key of any
+    // manager that was removed while it was offline. The wait is limited, so that a majority can
+    // start serving even if some peers never respond.
+    timeout(START_PROBE_MAX, Box::pin(wait_for_all_peers(manager))).await.ok();
+    manager.dialer().start_raft();
 }
 
 async fn wait_for_all_peers(manager: &Manager) {
@@ -135,6 +136,15 @@ fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
         !keeps_vote || demotion(manager).is_some(),
         other_voters,
     )
+}
+
+/// Stops serving if the peers have gone on with a different history from this manager's.
+async fn check_for_conflict(manager: &Manager, replies: &[ProbeReply]) {
+    if is_abandoned(manager, replies) {
+        let is_listed =
+            replies.iter().any(|reply| reply.has_other_history && reply.reports_membership);
+        manager.consensus().record_conflict(is_listed).await;
+    }
 }
 
 fn is_abandoned(manager: &Manager, replies: &[ProbeReply]) -> bool {
