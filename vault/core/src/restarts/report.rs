@@ -64,18 +64,20 @@ impl Restarts {
     /// that has new versions for it.
     fn ask_for_turns(&self, uses: &mut Uses<'_>, dependencies: &Dependencies) {
         let failing = self.holders.iter().filter(|(_, holder)| holder.failure.is_some());
-        let needed: BTreeSet<_> = failing.flat_map(|(key, _)| dependencies.all_of(key)).collect();
+        let needed_by_failing: BTreeSet<_> =
+            failing.flat_map(|(key, _)| dependencies.all_of(key)).collect();
 
         let mut candidates = Vec::new();
         for key in self.holders.keys() {
             let Some(holder) = self.restartable(key, dependencies) else { continue };
-            let is_needed = needed.contains(key.as_str());
+            let is_needed = needed_by_failing.contains(key.as_str());
             let is_rollback = self.is_rollback(holder);
             candidates.push(Candidate { holder, is_needed, is_rollback });
         }
 
-        // Put first the holders that a failing one depends on, then rollbacks, then those that need
-        // the fewest turns. Fewer failures can hold these back, so they must not wait for the rest.
+        // Order: holders that a failing holder depends on, then rollbacks, then those with the
+        // fewest outdated volumes. The managers block these restarts in fewer cases, so they must
+        // not queue behind one that is blocked.
         candidates.sort_by_key(|Candidate { holder, is_needed, is_rollback }| {
             let turn_count =
                 holder.seen.mounts.values().filter(|mount| mount.is_outdated()).count();
@@ -84,15 +86,15 @@ impl Restarts {
 
         for Candidate { holder, is_needed, is_rollback } in candidates {
             let mounts = &holder.seen.mounts;
-            let mut changed: Vec<_> = uses.iter_mut().collect();
-            changed.retain(|(volume, _)| mounts.get(**volume).is_some_and(Mount::is_outdated));
+            let mut outdated: Vec<_> = uses.iter_mut().collect();
+            outdated.retain(|(volume, _)| mounts.get(**volume).is_some_and(Mount::is_outdated));
 
             // An earlier candidate already has the turn of one of its volumes.
-            if changed.iter().any(|(_, usage)| usage.restart != Restart::Idle) {
+            if outdated.iter().any(|(_, usage)| usage.restart != Restart::Idle) {
                 continue;
             }
 
-            for (_, usage) in &mut changed {
+            for (_, usage) in &mut outdated {
                 usage.restart = Restart::Wanted;
                 usage.next.clone_from(&holder.seen.key);
                 usage.is_needed = is_needed;
