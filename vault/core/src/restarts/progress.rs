@@ -322,31 +322,31 @@ impl Progress {
         if is_continuous && !self.phase.is_unproven() { Stopped } else { Finished }
     }
 
-    /// Completes `seen` from the stored observation, where the engine no longer knows a detail.
+    /// Copies details that the engine no longer knows from the stored observation to `current`.
     ///
-    /// Returns whether the survey shows other held versions than the stored observation does. The
-    /// versions assumed after a reload are not compared, because a reload begins a trial anyway.
-    fn carry_over(&self, seen: &mut Observation) -> bool {
-        let shows_held_versions = self.shows_held_versions(seen);
-        if seen.run.is_empty() {
-            seen.run.clone_from(&self.seen.run);
+    /// Returns whether the holder's versions changed since the stored observation. Versions that
+    /// are only assumed after a reload do not count, because a reload begins a trial anyway.
+    fn carry_over(&self, current: &mut Observation) -> bool {
+        let shows_held_versions = self.shows_held_versions(current);
+        if current.run.is_empty() {
+            current.run.clone_from(&self.seen.run);
         }
 
         let mut has_new_values = false;
-        for (volume, mount) in &mut seen.mounts {
+        for (volume, mount) in &mut current.mounts {
             let Some(previous) = self.seen.mounts.get(volume) else { continue };
             if !shows_held_versions || mount.held.is_empty() {
                 mount.held.clone_from(&previous.held);
             }
-            if seen.id == self.seen.id {
+            if current.id == self.seen.id {
                 mount.remember_copies(previous);
             }
             has_new_values |= !previous.held.is_empty() && mount.held != previous.held;
         }
 
-        // Nothing says which versions it has reloaded, so assume the newest.
-        if seen.is_reload() && !shows_held_versions {
-            seen.catch_up();
+        // The survey does not show which versions the holder reloaded, so assume the newest.
+        if current.is_reload() && !shows_held_versions {
+            current.catch_up();
         }
         has_new_values
     }
