@@ -90,9 +90,9 @@ pub enum Refusal {
     /// retries, so callers do not see this error.
     #[error("the data key was rotated during the request")]
     OldKey,
-    /// A concurrent rotation already used the version number that this value was sealed with. The
-    /// manager retries as it does for `OldKey`, unless the caller asked for conflicts to be
-    /// reported.
+    /// A concurrent rotation already used the version number that this value was sealed with. Many
+    /// other commands also use this to mean "retry", when the state changed after they were built.
+    /// The manager retries as for `OldKey`, unless the caller asked for conflicts to be reported.
     #[error("too many concurrent rotations: try again later")]
     NumberTaken,
     #[error("{kind} '{name}' has no version {version}; see: coffer {kind} versions {}", quoted(.name))]
