@@ -504,3 +504,20 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     assert!(logins_left() > 8_000);
     job.coffer_with_input(&login, sign(&issuer, 2).as_bytes()).assert_ok();
 }
+
+#[test]
+fn trash_and_acme_key_lists_reject_malformed_cursors() {
+    let node = Node::for_test();
+    let _daemon = node.start_cluster();
+    let wire = Wire::of(&node);
+
+    for (after, expected) in [("", Code::Ok), ("?", Code::InvalidArgument)] {
+        let request = v1::ListSecretsRequest { after: after.to_owned(), ..Default::default() };
+        let code = wire.call_for_code("/coffer.v1.Secrets/ListDeleted", request.encode_to_vec());
+        assert_eq!(code, expected);
+
+        let request = v1::ListAcmeKeysRequest { after: after.to_owned() };
+        let code = wire.call_for_code("/coffer.v1.AcmeKeys/List", request.encode_to_vec());
+        assert_eq!(code, expected);
+    }
+}

@@ -10,9 +10,9 @@ use tonic::{Request, Response, Status};
 
 use super::login::resolve_login_addr;
 use crate::api::Reply;
-use crate::api::convert::request_context;
+use crate::api::convert::{non_empty, request_context};
 use crate::api::enums::ToWire as _;
-use crate::api::errors::OrStatus as _;
+use crate::api::errors::{OrStatus as _, invalid};
 use crate::node::Daemon;
 
 const PAGE_KEYS_MAX: usize = 100;
@@ -41,9 +41,8 @@ impl AcmeKeys for Daemon {
         request: Request<v1::ListAcmeKeysRequest>,
     ) -> Reply<v1::ListAcmeKeysResponse> {
         let (_, view, permissions) = self.view_for(&request).await?;
-        // The cursor is empty on the first page.
-        let after = ObjectId::parse(&request.get_ref().after).ok();
-        let keys = view.state.acme().keys_after(after);
+        let after = non_empty(&request.get_ref().after).map(ObjectId::parse).transpose();
+        let keys = view.state.acme().keys_after(after.map_err(invalid)?);
         let visible = keys.filter(|key| permissions.may(Verb::See, Kind::Cert, key.spec.scope()));
         let may_see_credentials = permissions.may(Verb::See, Kind::Access, "*");
         let now = self.manager()?.wall_time();

@@ -2,14 +2,14 @@
 
 use coffer_core::access::Kind;
 use coffer_core::name::Folded;
-use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashPosition};
+use coffer_core::secret::trash::{DeletedSecret, TRASH_BATCH_MAX, TrashPosition};
 use coffer_core::secret::{Class, Secret};
 use coffer_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::listing::{Scan, parse_filters};
 use crate::api::Reply;
-use crate::api::convert::{self, request_context};
+use crate::api::convert::{self, non_empty, request_context};
 use crate::node::Daemon;
 
 /// Returns a page of the deleted secrets that the caller may see and that match the filters.
@@ -23,7 +23,7 @@ pub(super) async fn list(
     let now = manager.now();
 
     let filters = parse_filters(Class::Secret, &request.filters)?;
-    let after = parse_cursor(&request.after);
+    let after = non_empty(&request.after).map(parse_cursor).transpose()?;
 
     let mut page = convert::Page::new(convert::page_size(request.limit));
     let mut scan = Scan::default();
@@ -45,9 +45,7 @@ pub(super) async fn list(
             expires_at: convert::nanos(state.expiry_of(deleted)),
             is_name_taken: state.secrets().by_name(&name.folded()).is_some(),
         };
-        // Several deleted secrets can have the same name, so the cursor includes the log index.
-        let cursor = format!("{} {name}", deleted.index());
-        if !page.push_sized(&cursor, message, labels.memory_bytes()) {
+        if !page.push_sized(&format_cursor(deleted), message, labels.memory_bytes()) {
             break;
         }
     }
@@ -56,9 +54,14 @@ pub(super) async fn list(
     Ok(Response::new(v1::ListDeletedResponse { secrets, next }))
 }
 
-fn parse_cursor(text: &str) -> Option<TrashPosition> {
-    let (index, name) = text.split_once(' ')?;
-    Some((Folded::of(name), index.parse().ok()?))
+/// Formats a cursor. It includes the log index, because deleted secrets can have the same name.
+fn format_cursor(deleted: &DeletedSecret) -> String {
+    format!("{} {}", deleted.index(), deleted.secret.name)
+}
+
+fn parse_cursor(text: &str) -> Result<TrashPosition, Status> {
+    let (index, name) = text.split_once(' ').unwrap_or_default();
+    Ok((Folded::of(name), index.parse().map_err(|_| Status::invalid_argument("invalid cursor"))?))
 }
 
 pub(super) async fn undelete(
