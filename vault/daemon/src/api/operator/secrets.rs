@@ -1,6 +1,8 @@
 //! The `Secrets` and `Configs` services, which share an implementation. Functions named after
 //! secrets also handle configs, depending on `class`.
 
+use std::sync::Arc;
+
 use coffer_core::access::{Permissions, RequiredPermission, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::Plaintext;
@@ -17,6 +19,7 @@ use coffer_manager::{
     Changed, Manager, NewSecret, NextVersion, ReadValue, Readers, RequestContext, SecretChanges,
 };
 use coffer_proto::v1;
+use coffer_raft::View;
 use tonic::{Request, Response, Status};
 
 use super::{holders, schedules, transfer, trash};
@@ -475,25 +478,14 @@ async fn update_secret(
     request: Request<v1::UpdateSecretRequest>,
 ) -> ChangeResult {
     let context = request_context(&request);
+    // Only a claim needs a view, but `view_for` reads metadata that `into_inner` discards.
     let view_future = daemon.view_for(&request);
     let v1::UpdateSecretRequest { reference, expected, labels, version_limit, same, expiry } =
         request.into_inner();
 
+    // Docker's clients send back the whole object, but may only change its labels.
     if let Some(claimed) = same {
-        // Docker's clients send back the whole object, but may only change its labels.
-        let value = Plaintext::new(claimed.value);
-        let (manager, view, permissions) = view_future.await?;
-        let object = resolve_writable(&view.state, &permissions, class, &reference)?;
-
-        // The comparison confirms a guess of the value, so it is charged unless the value matches.
-        let charge = manager.charge_guess(&context, &permissions)?;
-        // Inspecting a secret does not return its value, so an empty value counts as unchanged.
-        let is_same = object.name.as_str() == claimed.name
-            && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
-        if !is_same {
-            return Err(RequestError::OnlyLabels.into());
-        }
-        charge.refund();
+        require_same_name_and_value(view_future, &context, class, &reference, claimed).await?;
     }
 
     let labels = convert::parse_labels(labels)?;
@@ -504,6 +496,30 @@ async fn update_secret(
     let expiry = expiry::parse_change(class, expiry)?;
     let change = |id| UpdateObject { id, expected, labels, limit, expiry };
     Ok(change_response(manager.update_secret(context, class, &reference, change).await?))
+}
+
+/// Fails unless the object has the name and the value that the caller claims.
+async fn require_same_name_and_value(
+    view_future: impl Future<Output = Result<(Arc<Manager>, View, Permissions), Status>>,
+    context: &RequestContext,
+    class: Class,
+    reference: &str,
+    claimed: v1::SameValue,
+) -> Result<(), Status> {
+    let value = Plaintext::new(claimed.value);
+    let (manager, view, permissions) = view_future.await?;
+    let object = resolve_writable(&view.state, &permissions, class, reference)?;
+
+    // The comparison confirms a guess of the value, so it is charged unless the value matches.
+    let charge = manager.charge_guess(context, &permissions)?;
+    // Inspecting a secret does not return its value, so an empty value counts as unchanged.
+    let is_same = object.name.as_str() == claimed.name
+        && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
+    if !is_same {
+        return Err(RequestError::OnlyLabels.into());
+    }
+    charge.refund();
+    Ok(())
 }
 
 /// Implements the gRPC service for one class.
