@@ -1,6 +1,6 @@
 //! Tests which calls a locked manager serves, and which keys unlock it.
 
-use std::thread;
+use std::{fs, thread};
 
 use coffer_tests::{Node, Operator, needs, wait_until};
 
@@ -109,13 +109,37 @@ fn a_locked_manager_can_leave_by_force() {
     daemon.kill();
     let daemon = node.start();
     assert!(is_locked(&node));
+    // A directory cannot be unlinked, which leaving only logs.
+    let listen_addr = node.state_dir().join("listen-addr");
+    fs::create_dir(&listen_addr).unwrap();
     let leave = node.coffer(&["cluster", "leave", "--force"]);
+    wait_until("the failure is logged", || daemon.log().contains("cannot delete listen-addr"));
+    fs::remove_dir(&listen_addr).unwrap();
     assert_eq!((leave.code, leave.stdout.as_str()), (Some(0), "Node left the cluster.\n"));
     assert!(leave.stderr.starts_with("No other manager was notified."), "{leave:?}");
     assert!(!node.state_dir().join("cluster").exists());
     node.coffer(&["cluster", "unlock"]).assert_refused("This node is not part of a cluster");
     node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
+}
+
+#[test]
+fn leave_clears_the_lock_even_if_deletion_fails() {
+    let node = Node::for_test();
+    let daemon = node.start();
+    extract_unlock_key(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
+    daemon.kill();
+    let _daemon = node.start();
+    assert!(is_locked(&node));
+
+    // A file can be renamed like a directory, but not deleted like one.
+    let cluster = node.state_dir().join("cluster");
+    fs::remove_dir_all(&cluster).unwrap();
+    fs::write(&cluster, "").unwrap();
+
+    let leave = node.coffer(&["cluster", "leave", "--force"]);
+    assert!(leave.stderr.contains("cannot delete the cluster's files"), "{leave:?}");
+    node.coffer(&["cluster", "unlock"]).assert_refused("This node is not part of a cluster");
 }
 
 #[test]

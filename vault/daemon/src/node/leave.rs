@@ -93,24 +93,27 @@ impl Daemon {
 
     /// Deletes this node's cluster state, and empties its volumes.
     fn forget_cluster(&self) -> Result<(), LeaveError> {
-        let state_dir = &self.config.state_dir;
         if let Some(volumes) = &self.config.volumes {
             volumes.clear();
         }
 
         // A single rename removes the cluster atomically. A crash leaves only a draft directory.
-        let root = home::at(state_dir).root()?;
+        let root = home::at(&self.config.state_dir).root()?;
         root.rename(CLUSTER, DRAFT)?;
-        root.flush()?;
-        coffer_manager::remove_draft(state_dir)?;
 
+        // The node has now left, even if deleting the files fails below.
         self.locked.set(false);
-        // The next init or join specifies its own listen address.
-        self.forget_listen_addr().ok();
-
         // Stop inherited tasks that were never adopted.
         for task in self.take_inherited() {
             task.end(&self.config.inheritance.supervisor);
+        }
+
+        root.flush()?;
+        coffer_manager::remove_draft(&self.config.state_dir)?;
+
+        // The next init or join specifies its own listen address.
+        if let Err(error) = self.forget_listen_addr() {
+            tracing::warn!(%error, "cannot delete listen-addr in the state directory");
         }
 
         // Records of opened secrets are kept on purpose. Otherwise, a user who read secrets could
