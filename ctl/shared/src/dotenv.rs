@@ -25,6 +25,13 @@ pub struct Content {
     pub span: Range<usize>,
 }
 
+/// The text that takes the place of a part of a file.
+#[derive(Clone)]
+pub struct Edit {
+    pub span: Range<usize>,
+    pub text: Zeroizing<String>,
+}
+
 /// A syntax error in a `.env` file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DotenvError {
@@ -54,6 +61,27 @@ pub fn is_name(name: &str) -> bool {
 /// Appends a definition.
 pub fn append(text: &mut String, name: &str, value: &str) {
     text.extend([name, "=", &quote(value), "\n"]);
+}
+
+/// Returns the edit that gives a variable another value.
+pub fn replace_value(content: &Content, value: &str) -> Edit {
+    Edit { span: content.span.clone(), text: quote(value) }
+}
+
+/// Returns a file's text after edits, which must not overlap.
+pub fn apply(original: &str, mut edits: Vec<Edit>) -> Zeroizing<String> {
+    edits.sort_by_key(|edit| edit.span.start);
+
+    // Growing would leave a copy in memory.
+    let added: usize = edits.iter().map(|edit| edit.text.len()).sum();
+    let mut edited = Zeroizing::new(String::with_capacity(original.len() + added));
+    let mut copied = 0;
+    for Edit { span, text } in edits {
+        edited.extend([original.get(copied..span.start).unwrap_or_default(), &text]);
+        copied = span.end;
+    }
+    edited.push_str(original.get(copied..).unwrap_or_default());
+    edited
 }
 
 /// Quotes a value as lightly as possible: not at all, with single quotes, or with double quotes.

@@ -24,7 +24,7 @@ mod restarts_file;
 mod restored;
 mod source;
 mod survey;
-mod units;
+pub mod units;
 mod variables;
 mod watch;
 

@@ -20,11 +20,15 @@ mod staging;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub use engine::{ContainerHolder, Engine, EngineKind, NODE_LABEL, StopRequest, TASK_LABEL};
+pub use engine::{
+    ContainerHolder, Engine, EngineKind, NODE_LABEL, StopRequest, TASK_LABEL, filter_holders,
+    parse_stop_requests,
+};
 pub(super) use helper::run;
 pub use monitor::monitor_engine;
 pub use networks::{BridgeError, NetworkPool};
-pub use replies::{ContainerState, InspectedContainer};
+pub use pruner::Pruner;
+pub use replies::{ContainerState, InspectedContainer, ListedContainer};
 use serde_json::Value;
 
 use super::control::{Report, Request};

@@ -26,8 +26,8 @@ mod task;
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{
     BridgeError, Container, ContainerHolder, ContainerSpec, ContainerState, Engine, EngineKind,
-    InspectedContainer, NODE_LABEL, NetworkPool, StopRequest, TASK_LABEL, health_check_command,
-    monitor_engine,
+    InspectedContainer, ListedContainer, NODE_LABEL, NetworkPool, Pruner, StopRequest, TASK_LABEL,
+    filter_holders, health_check_command, monitor_engine, parse_stop_requests,
 };
 pub use error::{LaunchError, LaunchStep};
 pub use limits::IMAGE_PULL_MAX;

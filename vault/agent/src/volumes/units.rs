@@ -21,7 +21,7 @@ pub(super) const PODMAN_SERVICE: &str = "podman.service";
 
 /// The state of a unit.
 #[derive(Clone, Debug)]
-pub(super) struct Unit {
+pub struct Unit {
     pub condition: Condition,
     /// How often its own `Restart=` has restarted it.
     pub restarts: u64,
@@ -50,16 +50,21 @@ impl Unit {
 struct Properties<'a>(BTreeMap<&'a str, &'a str>);
 
 /// Returns the states of these units, by name.
-pub(super) async fn show(mut names: Vec<String>) -> Result<BTreeMap<String, Unit>, String> {
+pub(super) async fn show(names: Vec<String>) -> Result<BTreeMap<String, Unit>, String> {
     let arguments = names.iter().cloned().chain([SHUTDOWN.to_owned()]).collect();
     let output = systemctl(&["show", PROPERTIES], arguments).await?;
+    parse_states(names, &output)
+}
+
+/// Parses the output of `systemctl show`: a block for each name, and then one for the shutdown.
+pub fn parse_states(names: Vec<String>, output: &str) -> Result<BTreeMap<String, Unit>, String> {
     let mut blocks: Vec<_> = output.split("\n\n").map(Properties::parse).collect();
 
     // A shutdown stops every unit, which must not pass for an operator's decision.
     if blocks.pop().is_none_or(|shutdown| !shutdown.get("Job").is_empty()) {
         return Err("the host is shutting down".to_owned());
     }
-    Ok(names.drain(..).zip(blocks.iter().map(Properties::unit)).collect())
+    Ok(names.into_iter().zip(blocks.iter().map(Properties::unit)).collect())
 }
 
 /// Returns the service in whose control group a process runs.

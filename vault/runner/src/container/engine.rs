@@ -349,7 +349,7 @@ fn published_port(port: ListedPort) -> Option<Port> {
 }
 
 /// Selects the containers that use a driver's volumes.
-fn filter_holders(
+pub fn filter_holders(
     engine: EngineKind,
     containers: Vec<ListedContainer>,
     driver: &str,
@@ -375,7 +375,7 @@ fn filter_holders(
 }
 
 /// Finds each container's latest request to stop in a stream of events, oldest first.
-fn parse_stop_requests(body: &[u8]) -> BTreeMap<String, StopRequest> {
+pub fn parse_stop_requests(body: &[u8]) -> BTreeMap<String, StopRequest> {
     /// `SIGHUP`, `SIGUSR1` and `SIGUSR2`, with which people ask for a reload.
     const RELOADS: [&str; 3] = ["1", "10", "12"];
 

@@ -10,7 +10,7 @@ pub(super) const OVERSIZED_LABEL: &str = "coffer.labels";
 
 /// A filter for one JSON document.
 #[derive(Default)]
-pub(super) struct Pruner {
+pub struct Pruner {
     pub output: Vec<u8>,
     /// The depth of the properties: 1 in the description of a container, and 2 in a list.
     property_depth: usize,
@@ -24,7 +24,7 @@ pub(super) struct Pruner {
 
 impl Pruner {
     /// Appends the next part of the document to `output`, without the values that are too large.
-    pub(super) fn push(&mut self, bytes: &[u8]) {
+    pub fn push(&mut self, bytes: &[u8]) {
         for &byte in bytes {
             // At the properties' depth, a colon begins a value, and a comma or brace ends it.
             let is_at_property_depth = !self.is_in_string && self.depth == self.property_depth;

@@ -15,13 +15,13 @@ const STOP_TIMEOUT_DEFAULT_SECS: i64 = 10;
 /// An entry of `/containers/json`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct ListedContainer {
+pub struct ListedContainer {
     pub id: String,
     pub state: String,
     pub names: Option<Vec<String>>,
     pub labels: Option<BTreeMap<String, String>>,
-    pub mounts: Option<Vec<Named>>,
-    pub ports: Option<Vec<ListedPort>>,
+    pub(super) mounts: Option<Vec<Named>>,
+    pub(super) ports: Option<Vec<ListedPort>>,
 }
 
 /// A mount, a volume, or a restart policy.
@@ -143,7 +143,8 @@ struct MountPoint {
 
 impl InspectedContainer {
     /// Replaces the states that only Podman has with Docker's.
-    pub(super) fn translate_from_podman(mut self) -> Self {
+    #[must_use]
+    pub fn translate_from_podman(mut self) -> Self {
         // Podman also sets this for a signal that the container survives.
         self.state.stopped_by_user &= self.state.status != "running";
 

@@ -2,12 +2,11 @@
 
 use std::fs::{self, Metadata};
 use std::io::{self, Write as _};
-use std::ops::Range;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 
 use coffer_core::placeholder;
-use coffer_shared::dotenv::{self, Content, Variable};
+use coffer_shared::dotenv::{self, Content, Edit, Variable};
 use coffer_shared::private_file::{self, WriteError};
 use zeroize::Zeroizing;
 
@@ -25,13 +24,6 @@ pub(super) struct EnvFile {
     pub metadata: Option<Metadata>,
     pub text: Zeroizing<String>,
     pub variables: Vec<Variable>,
-}
-
-/// The text that takes the place of a part of a file.
-#[derive(Clone)]
-pub(super) struct Edit {
-    pub span: Range<usize>,
-    pub text: Zeroizing<String>,
 }
 
 impl EnvFile {
@@ -88,19 +80,8 @@ impl EnvFile {
         lines.any(|line| line.value.as_ref().is_some_and(|value| value.text.contains(reference)))
     }
 
-    pub(super) fn edited(&self, mut edits: Vec<Edit>) -> Zeroizing<String> {
-        edits.sort_by_key(|edit| edit.span.start);
-
-        // Growing would leave a copy in memory.
-        let added: usize = edits.iter().map(|edit| edit.text.len()).sum();
-        let mut edited = Zeroizing::new(String::with_capacity(self.text.len() + added));
-        let mut copied = 0;
-        for Edit { span, text } in edits {
-            edited.extend([self.text.get(copied..span.start).unwrap_or_default(), &text]);
-            copied = span.end;
-        }
-        edited.push_str(self.text.get(copied..).unwrap_or_default());
-        edited
+    pub(super) fn edited(&self, edits: Vec<Edit>) -> Zeroizing<String> {
+        dotenv::apply(&self.text, edits)
     }
 
     /// Fails if someone has changed the file since it was read.
@@ -111,11 +92,6 @@ impl EnvFile {
         let name = self.name.display();
         Err(Failure::new(format_args!("{name} has changed meanwhile: run this command again")))
     }
-}
-
-/// Returns the edit that gives a variable another value.
-pub(super) fn replace_value(content: &Content, value: &str) -> Edit {
-    Edit { span: content.span.clone(), text: dotenv::quote(value) }
 }
 
 pub(super) fn has_placeholder(text: &str) -> bool {
@@ -161,6 +137,8 @@ pub(super) fn write(path: &Path, text: &str, original: &Metadata) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use coffer_shared::dotenv::replace_value;
 
     use super::*;
 

@@ -10,10 +10,11 @@ use std::process::Command;
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::placeholder;
 use coffer_core::words::truncated_list;
+use coffer_shared::dotenv::replace_value;
 use coffer_shared::private_file::WriteError;
 use zeroize::Zeroizing;
 
-use super::env_file::{self, DOTENV, has_placeholder, path_of, replace_value};
+use super::env_file::{self, DOTENV, has_placeholder, path_of};
 use super::override_file::{Choices, OVERRIDE};
 use super::project::{Project, Texts};
 use super::{NAMES_SHOWN, volume};

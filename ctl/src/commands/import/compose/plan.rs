@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::name::SecretName;
 use coffer_core::placeholder::{self, Tag};
-use coffer_shared::dotenv::{Content, Variable};
+use coffer_shared::dotenv::{Content, Edit, Variable, replace_value};
 use serde_json::Value;
 
 use super::config;
-use super::env_file::{Edit, has_placeholder, path_of, real_path, replace_value};
+use super::env_file::{has_placeholder, path_of, real_path};
 use super::project::Project;
 use crate::exit::Failure;
 use crate::progress::ProgressLine;

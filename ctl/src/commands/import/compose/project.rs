@@ -8,12 +8,12 @@ use std::path::{self, Path, PathBuf};
 
 use coffer_core::placeholder;
 use coffer_core::words::quoted;
-use coffer_shared::dotenv;
+use coffer_shared::dotenv::{self, Edit, replace_value};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::config::{self, SECRET_VARIABLES};
-use super::env_file::{DOTENV, Edit, EnvFile, real_path, replace_value};
+use super::env_file::{DOTENV, EnvFile, real_path};
 use super::override_file::OVERRIDE;
 use super::program::{Compose, Invocation};
 use crate::args::ProjectArgs;
