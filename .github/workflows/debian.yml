@@ -27,12 +27,12 @@ jobs:
       # Docker's and systemd's overlays cannot be stacked on the container's own, so /tmp is a volume.
       options: --privileged --cgroupns=host --init --volume /tmp
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # `.ci/long upgrade` builds an earlier commit.
           fetch-depth: 0
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: "26"
       - uses: mamba-org/setup-micromamba@v2
@@ -51,7 +51,7 @@ jobs:
           COMMAND: ${{ inputs.command }}
         run: bash -ec "$COMMAND"
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: ${{ inputs.artifact }}
           path: |
