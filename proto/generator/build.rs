@@ -3,6 +3,7 @@
 
 mod api;
 mod services;
+mod wire;
 mod words;
 
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ const MODULES: &[(&str, &str)] = &[
 ];
 
 /// Generates the messages and services, `shapes.rs`, which describes the messages' memory use (see
-/// `proto/src/bound.rs`), and the files of `api.rs` and `words.rs`.
+/// `proto/src/bound.rs`), and the files of `api.rs`, `wire.rs` and `words.rs`.
 fn main() {
     println!("cargo:rerun-if-changed=../proto");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
@@ -58,6 +59,7 @@ fn main() {
     let set = protox::compile(files, [&root]).expect("the .proto files should compile");
     write_output("shapes.rs", &generate_shapes(&set));
     write_output("words.rs", &words::generate(&set));
+    write_output("wire.txt", &wire::generate(&set));
 
     let (sender, receiver) = mpsc::channel();
     prost_build::Config::new()

@@ -13,7 +13,35 @@ mod tests {
 
     fn names(dir: &Path) -> BTreeSet<String> {
         let files = fs::read_dir(dir).unwrap().flatten();
-        files.map(|file| file.file_name().into_string().unwrap()).collect()
+        let code = files.filter(|file| file.path().extension().is_some_and(|end| end == "rs"));
+        code.map(|file| file.file_name().into_string().unwrap()).collect()
+    }
+
+    /// Returns the lines of `text` that `other` lacks.
+    fn missing_lines(text: &str, other: &str) -> String {
+        let others: BTreeSet<_> = other.lines().collect();
+        text.lines().filter(|line| !others.contains(line)).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn messages_between_nodes_are_frozen() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../vault/vectors/wire.txt");
+        let frozen = fs::read_to_string(path).unwrap();
+        let current = include_str!(concat!(env!("OUT_DIR"), "/wire.txt"));
+
+        let broken = missing_lines(&frozen, current);
+        assert!(broken.is_empty(), "a rolling upgrade needs these lines to stay true:\n{broken}");
+
+        // The check above comes first, so that this can only add lines.
+        if std::env::var_os("COFFER_WRITE_PROTO").is_some() {
+            return fs::write(path, current).unwrap();
+        }
+
+        let added = missing_lines(current, &frozen);
+        assert!(
+            added.is_empty(),
+            "run COFFER_WRITE_PROTO=1 cargo test -p coffer-proto-generator to freeze these:\n{added}"
+        );
     }
 
     #[test]
