@@ -4,6 +4,7 @@
 # make deb              builds a package for Debian and Ubuntu
 # make image            builds a container image of a dedicated manager and the client
 # make release          builds and signs all release files; see docs/how-to/release.md
+# make site             builds the documentation site in target/site; needs Python 3.11 and pip
 # make bench            compares Coffer with other systems, as root; see docs/notes/performance.md
 #
 # PREFIX=/usr           installs there instead of /usr/local
@@ -45,7 +46,7 @@ group = $(systemd)/sysusers.d/coffer.conf
 recipes = $(DESTDIR)$(PREFIX)/share/coffer/recipes
 settings = $(DESTDIR)/etc/default/coffer
 
-.PHONY: build install uninstall deb image release bench
+.PHONY: build install uninstall deb image release site bench
 .ONESHELL:
 .SHELLFLAGS = -ec
 
@@ -102,6 +103,9 @@ image: build
 
 release:
 	@packaging/release
+
+site:
+	@packaging/site/build
 
 bench:
 	tests/bench/compare $(if $(filter command,$(origin PROGRAMS)),--programs "$(PROGRAMS)") \
