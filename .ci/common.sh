@@ -22,6 +22,7 @@ guides          the ACME, Consul and Vault clients, databases and unlock tools t
 infrastructure  nginx, HAProxy, tinyproxy, OpenSSL 4, rsyslog, Prometheus, Kubernetes and Nomad
 packaging       cargo-deny and actionlint
 podman          Debian 13, with its Podman and Docker Engine
+site            Zensical, Chromium and Playwright
 unlock          swtpm, Tang, clevis and systemd
 vault           OpenBao, hvac, Ansible, node-vault and OpenTofu
 END

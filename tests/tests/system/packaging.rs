@@ -2,6 +2,7 @@
 
 pub(crate) mod clean_root;
 mod release;
+mod site;
 
 use std::collections::BTreeSet;
 use std::fs;
