@@ -93,8 +93,11 @@ fn reboot_during_a_restart_loses_no_container() {
     let mut engine = Engine::for_test();
     let node = &node_for_engine(&engine);
     let daemon = start_with_volume(node);
-    // The second signal may come as soon as the line is printed.
-    let slow = APP.replace("trap 'exit 143'", r#"trap "trap exit TERM; echo stopping""#);
+    // Only its first run is slow to stop. The second signal may come as soon as the line is printed.
+    let slow = APP.replace(
+        r#"echo "$pw""#,
+        r#"[ "$pw" != one ] || trap "trap exit TERM; echo stopping" TERM; echo "$pw""#,
+    );
     run_container(
         &engine,
         &format!("--name=web --restart=unless-stopped --stop-timeout=100 {RESTART}"),
@@ -113,8 +116,16 @@ fn reboot_during_a_restart_loses_no_container() {
 
     let _daemon = node.start();
     engine.boot(&link_driver(node));
-    wait_until("the container has started", || output(&engine, "web") == "one stopping two");
-    assert_eq!(running(&engine), "web\n");
+
+    // Docker may finish the restart while it shuts down, which adds a run with the new value.
+    wait_until("the container runs with the new value", || {
+        running(&engine) == "web\n" && output(&engine, "web").ends_with(" two")
+    });
+    let output = output(&engine, "web");
+    assert!(
+        output.starts_with("one stopping two") && output.matches("one").count() == 1,
+        "{output}"
+    );
     remove(&engine, &["web", "stopped"]);
 }
 
