@@ -170,6 +170,9 @@ pub struct GetRootCaCertificateResponse {
     /// Coffer extension: the manager's time, in seconds since the Unix epoch. Docker ignores it.
     #[prost(uint64, tag = "1000")]
     pub coffer_now_secs: u64,
+    /// Coffer extension: the manager's protocol version. Coffer 0.10 did not set it.
+    #[prost(uint32, tag = "1001")]
+    pub coffer_protocol: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueNodeCertificateRequest {
@@ -194,6 +197,9 @@ pub struct IssueNodeCertificateRequest {
     /// Coffer extension: only asks for the role that the token grants.
     #[prost(bool, tag = "1003")]
     pub coffer_dry_run: bool,
+    /// Coffer extension: the node's protocol version. Coffer 0.10 set only `coffer_level`.
+    #[prost(uint32, tag = "1004")]
+    pub coffer_protocol: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueNodeCertificateResponse {

@@ -1,12 +1,21 @@
 //! The feature level determines which commands every cluster member supports. It only increases,
 //! and commands above the cluster's level are never proposed, so rolling upgrades need no downtime.
 //!
-//! Release 1.0 is level 1. After that, each new command, or change to a command's meaning, must be
+//! Release 0.11 is level 1. After that, each new command, or change to a command's meaning, must be
 //! added to [`required_to_propose`], and `MAX_SUPPORTED` increases at most once per release.
 
 use std::fmt;
 
 use crate::state::command::{Action, ClusterAction};
+
+/// The version of the protocol between nodes. It only tells this release and its successors from
+/// 0.10, which sent none, and whose messages differ although it also claims level 1.
+pub const PROTOCOL: u32 = 1;
+
+/// The advice for anyone who tries to combine this version with 0.10.
+pub const MOVE_FROM_0_10: &str = "A cluster moves from 0.10 through a backup: run 'coffer backup \
+    save' with 0.10, and 'coffer backup restore' with this version and an empty state directory. \
+    The other nodes then join with empty state directories";
 
 /// A version of the set of commands that the log may contain, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
 use std::num::NonZero;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::api;
 use crate::api::remote::{Remote, RemoteError};
 pub use crate::api::serve_nodes;
 use coffer_audit::secret_access::{self, OpenLog};
-use coffer_manager::{Limits, ManagerError};
+use coffer_core::feature::MOVE_FROM_0_10;
+use coffer_manager::{CLUSTER, Limits, ManagerError};
 use coffer_os::disk_space::Space;
 use coffer_os::error_chain::chain;
 use coffer_os::host_port::ResolvedHosts;
@@ -30,7 +32,7 @@ use coffer_os::state_dir::{RunDir, StateDir, StateDirError};
 use coffer_os::systemd::{self, READY, STOPPING};
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, supervisor};
-use coffer_storage::log;
+use coffer_storage::{disk_key, home, log};
 
 use crate::args::{Args, DOCKER_SOCKET, DeliveryMethod, Runner};
 use crate::node::{Config, Daemon, Inheritance};
@@ -56,6 +58,12 @@ enum StartError {
     Rootless(#[from] RootlessError),
     #[error("--runner docker requires root: remove --rootless")]
     RootlessEngine,
+    #[error(
+        "{} was written by Coffer 0.10, which this version cannot read. Nothing was changed, so 0.10 \
+         can still start with it. {MOVE_FROM_0_10}",
+        .0.display()
+    )]
+    OldStateDir(PathBuf),
     #[error(transparent)]
     Home(#[from] StateDirError),
     #[error("--delivery fuse is not available")]
@@ -134,9 +142,23 @@ fn run(args: Args) -> Result<(), StartError> {
     }
 
     prepare_process(&args);
+    refuse_old_state(&args.state_dir)?;
+
     let runtime = build_runtime()
         .map_err(|source| StartError::Runtime { what: "the async runtime", source })?;
     runtime.block_on(serve(args, is_root))
+}
+
+/// Refuses a state directory of Coffer 0.10. Call this before locking the directory, which writes to
+/// it, and before taking over any task.
+fn refuse_old_state(state_dir: &Path) -> Result<(), StartError> {
+    // If the file cannot be read, opening the cluster reports that in detail.
+    match home::at(state_dir).read_closed(&Path::new(CLUSTER).join(disk_key::NAME)) {
+        Ok(file) if file.starts_with(disk_key::HEAD_OF_0_10) => {
+            Err(StartError::OldStateDir(state_dir.to_owned()))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Raises the process's limits and protects its memory. Failures here only cause warnings.

@@ -32,7 +32,10 @@ pub struct OpenedUnlockKey {
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "disk.key";
-const FORMAT: FileFormat = FileFormat { magic: b"COFFDSK1", version: 1 };
+/// Every node has this file, and reads it first, so its version is that of the state directory.
+const FORMAT: FileFormat = FileFormat { magic: b"COFFDSK1", version: 2 };
+/// How the file begins in a state directory of Coffer 0.10.
+pub const HEAD_OF_0_10: &[u8] = b"COFFDSK1\x01\x00";
 /// The offset of the number of slots.
 const COUNT_AT: usize = 10;
 const HEAD_BYTES: usize = 12;

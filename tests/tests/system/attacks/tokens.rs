@@ -27,6 +27,8 @@ struct IssueRequest {
     /// The supported feature level. Only nodes that run `cofferd` set this field.
     #[prost(uint32, tag = "1000")]
     coffer_level: u32,
+    #[prost(uint32, tag = "1004")]
+    coffer_protocol: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -50,7 +52,12 @@ pub(super) fn request_certificate(
     csr: &[u8],
     token: &str,
 ) -> Result<String, Status> {
-    let request = IssueRequest { csr: csr.to_vec(), token: token.to_owned(), coffer_level: 1 };
+    let request = IssueRequest {
+        csr: csr.to_vec(),
+        token: token.to_owned(),
+        coffer_level: 1,
+        coffer_protocol: 1,
+    };
     let response = impostor.call(manager, ISSUE, &request)?;
     Ok(IssueResponse::decode(&response[..]).expect("the response decodes").node_id)
 }
@@ -67,6 +74,20 @@ fn list_tokens(node: &Node, format: &str) -> String {
 fn assert_no_token(result: Result<String, Status>, reason: &str) {
     let refused = result.expect_err(reason);
     assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, NO_TOKEN), "{reason}");
+}
+
+/// `.ci/long from-0.10` does the same with the real version 0.10.
+#[test]
+fn node_without_a_protocol_version_cannot_join() {
+    let node = &Node::for_test().with_address();
+    let _daemon = node.start_cluster();
+    let token = token(node, "worker");
+    let request = IssueRequest { csr: new_csr(), token, coffer_level: 1, coffer_protocol: 0 };
+
+    let refusal = Impostor::from_node(node).call(node, ISSUE, &request).unwrap_err();
+
+    assert!(refusal.message().starts_with("this node runs Coffer 0.10"), "{refusal}");
+    assert_eq!(node.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(), 1);
 }
 
 /// Each key is submitted to both managers at once, as happens when a node's first response is late.

@@ -135,7 +135,8 @@ fn join_status(error: &JoinError) -> Status {
         | JoinError::Address(HostPortError::Syntax)
         | JoinError::Refused(_)
         | JoinError::OtherRoot { .. }
-        | JoinError::DockerSwarm { .. } => Code::InvalidArgument,
+        | JoinError::DockerSwarm { .. }
+        | JoinError::OldManager { .. } => Code::InvalidArgument,
         JoinError::Address(HostPortError::Lookup { .. })
         | JoinError::Dial { .. }
         | JoinError::Broken(_) => Code::Unavailable,

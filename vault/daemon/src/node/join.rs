@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_agent::worker::{self, Worker, WorkerAddresses, WorkerError, WorkerFiles};
+use coffer_core::feature::{MOVE_FROM_0_10, PROTOCOL};
 use coffer_core::id::{ClusterId, IdError, NodeId};
 use coffer_core::limits::JOIN_CLOCKS_APART_SECS_MAX;
 use coffer_core::node::Availability;
@@ -95,6 +96,10 @@ pub enum JoinError {
          that 'coffer cluster join-token' prints on a Coffer manager"
     )]
     DockerSwarm { addr: String },
+    #[error(
+        "the manager at {addr} runs Coffer 0.10, which this version cannot join. {MOVE_FROM_0_10}"
+    )]
+    OldManager { addr: String },
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]
@@ -517,6 +522,9 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<Contact, JoinEr
         root_info.now_secs.ok_or_else(|| JoinError::DockerSwarm { addr: addr.to_owned() })?;
     if RootDigest::of(&root_info.roots) != digest {
         return Err(JoinError::OtherRoot { addr: addr.to_owned() });
+    }
+    if root_info.protocol < PROTOCOL {
+        return Err(JoinError::OldManager { addr: addr.to_owned() });
     }
 
     // Compare the clocks first, because a wrong one would look like an invalid certificate.

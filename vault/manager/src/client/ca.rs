@@ -1,7 +1,7 @@
 //! A client for another manager's `CA` and `NodeCA` services, which provide the root CA and node
 //! certificates.
 
-use coffer_core::feature::Level;
+use coffer_core::feature::{Level, PROTOCOL};
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, Role};
 use coffer_pki::rollover::Rollover;
@@ -31,6 +31,8 @@ pub struct RootCaInfo {
     pub roots: String,
     /// The manager's clock in Unix seconds, if it reports one.
     pub now_secs: Option<u64>,
+    /// The manager's protocol version, or 0 if it runs Docker or Coffer 0.10.
+    pub protocol: u32,
 }
 
 /// Asks a manager for the root bundle.
@@ -40,7 +42,7 @@ pub async fn root(channel: Channel) -> Result<RootCaInfo, Status> {
     let roots = String::from_utf8(response.certificate);
     let roots = roots.map_err(|_| Status::internal("the root certificate is not valid PEM"))?;
     let now_secs = Some(response.coffer_now_secs).filter(|secs| *secs > 0);
-    Ok(RootCaInfo { roots, now_secs })
+    Ok(RootCaInfo { roots, now_secs, protocol: response.coffer_protocol })
 }
 
 /// Asks a manager to sign a certificate request. With a `claim`, the node asks to get its old
@@ -64,6 +66,7 @@ pub async fn issue(
         token: token.to_owned(),
         availability: availability.into(),
         coffer_level: Level::max_supported().0,
+        coffer_protocol: PROTOCOL,
         coffer_claimed_node: claim.map_or_default(|claim| claim.node.to_string()),
         coffer_rollovers: rollovers.map(Rollover::encode).collect(),
         ..Default::default()

@@ -1,7 +1,7 @@
 //! SwarmKit's `CA` and `NodeCA` services, which provide the root CA certificate and issue node
 //! certificates.
 
-use coffer_core::feature::Level;
+use coffer_core::feature::{Level, PROTOCOL};
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, KeyPin, Role};
 use coffer_manager::client::ca::RecordClaim;
@@ -33,9 +33,11 @@ impl Ca for Daemon {
             || manager.tls().roots().as_bytes().to_vec(),
             |cluster| cluster.root_certificate.as_bytes().to_vec(),
         );
-        let coffer_now_secs = manager.wall_time().secs();
-        let response = swarmkit::GetRootCaCertificateResponse { certificate, coffer_now_secs };
-        Ok(Response::new(response))
+        Ok(Response::new(swarmkit::GetRootCaCertificateResponse {
+            certificate,
+            coffer_now_secs: manager.wall_time().secs(),
+            coffer_protocol: PROTOCOL,
+        }))
     }
 }
 
@@ -47,6 +49,16 @@ impl NodeCa for Daemon {
         let identity = request.extensions().get().cloned().unwrap_or(ProvenIdentity::Nothing);
         let request = request.into_inner();
         let manager = self.manager()?;
+
+        // Every node gets into a cluster through this call, also after a restore. A stock engine
+        // sends neither of these numbers.
+        if request.coffer_level > 0 && request.coffer_protocol < PROTOCOL {
+            return Err(Status::failed_precondition(format!(
+                "this node runs Coffer 0.10, which cannot join a cluster of a later version. Install \
+                 version {} on it, and join with an empty state directory",
+                env!("CARGO_PKG_VERSION")
+            )));
+        }
 
         if request.coffer_dry_run {
             // Only tell the node which role its token would grant.
