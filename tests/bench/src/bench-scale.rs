@@ -11,16 +11,14 @@ use std::time::{Duration, Instant};
 
 use bench::Failure;
 use bench::agents::Fleet;
-use bench::daemon::{Daemon, Mode, Scratch, sibling_binary};
+use bench::daemon::{Daemon, Mode, Scratch, sibling_binary, wait_for_leader};
 use bench::engine::Engine;
-use bench::failover::wait_for_leader;
 use bench::figures::{Table, median};
-use bench::machine::Meter;
-use bench::reader::now_ns;
+use bench::machine::{Meter, now_ns, raise_file_limit};
 use clap::Parser;
 use coffer_proto::v1::roots_client::RootsClient;
 use coffer_proto::v1::{RootStatusRequest, RotateRootRequest};
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -90,8 +88,7 @@ struct Figures {
 fn main() -> Result<(), Failure> {
     let mut args = Args::parse();
     args.dir = args.dir.canonicalize()?;
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    raise_file_limit()?;
     let mut table = Table::new(&[
         "workers",
         "idle CPU (%)",
@@ -169,7 +166,7 @@ async fn timed(
 impl Cluster {
     async fn start(args: &Args) -> Result<Self, Failure> {
         let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
-        let managers = Daemon::cluster_of(&cofferd, &args.dir, 0..3, Mode::Logged).await?;
+        let managers = Daemon::cluster(&cofferd, &args.dir, 3, Mode::Large).await?;
         let cluster = Self {
             cofferd,
             volumes: Vec::new(),
@@ -208,7 +205,7 @@ impl Cluster {
         while args.real && self.real.len() < count {
             let number = u16::try_from(self.managers.len() + self.real.len())?;
             let has_volume = number % 2 == 0;
-            let mode = if has_volume { Mode::WithVolumes } else { Mode::Logged };
+            let mode = if has_volume { Mode::VolumeHost } else { Mode::Large };
             let worker = Daemon::start(&self.cofferd, &args.dir, number, mode)?;
             let id = worker.join(&self.managers[0], false).await?;
             if has_volume {
@@ -261,11 +258,10 @@ impl Cluster {
 
     async fn measure_steady_state(&mut self, rotations: usize) -> Result<Figures, Failure> {
         let pids = Vec::from_iter(self.managers.iter().map(Daemon::pid));
-        let cpu_secs = |meter: Meter| meter.usage().servers.iter().sum::<Duration>().as_secs_f64();
         sleep(IDLE_TIME / 2).await;
         let meter = Meter::start(&pids);
         sleep(IDLE_TIME).await;
-        let idle_share = cpu_secs(meter) / IDLE_TIME.as_secs_f64();
+        let idle_share = meter.cpu_time().as_secs_f64() / IDLE_TIME.as_secs_f64();
 
         let meter = Meter::start(&pids);
         let start = Instant::now();
@@ -279,7 +275,8 @@ impl Cluster {
             delivered.extend(self.last_delivery_ns()?.map(secs_until));
             sleep(Duration::from_millis(500)).await;
         }
-        let rotating_secs = cpu_secs(meter) - idle_share * start.elapsed().as_secs_f64();
+        let rotating_secs =
+            meter.cpu_time().as_secs_f64() - idle_share * start.elapsed().as_secs_f64();
         Ok(Figures {
             idle_percent: idle_share * 100.0,
             leader_mib: (self.managers[0].memory("RssAnon") >> 20) as f64,

@@ -5,7 +5,7 @@ mod host;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use coffer_agent::worker::{
@@ -15,7 +15,6 @@ use coffer_agent::worker::{
 use coffer_agent::{Logs, Values, Work};
 use coffer_core::feature::Level;
 use coffer_core::id::{ClusterId, NodeId, TaskId};
-use coffer_core::limits::RENEW_RETRY;
 use coffer_core::node::manager_list::TrustedManagers;
 use coffer_core::node::{Availability, Machine, WorkerDescription};
 use coffer_core::service::assignment::Assignment;
@@ -34,17 +33,20 @@ use coffer_storage::node::Membership;
 use coffer_tls::{Tls, dial_once, dial_with_chain, joining_client_config};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::Failure;
 use crate::daemon::Daemon;
-use crate::reader::{Observation, now_ns};
+use crate::machine::now_ns;
 
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The managers accept only a few connections without a certificate.
 static JOINS: Semaphore = Semaphore::const_new(32);
 const REPORT_RETRY: Duration = Duration::from_millis(200);
+
+/// A value that was a number, and the time in nanoseconds when it arrived.
+pub type Observation = (usize, u128);
 
 /// A group of simulated workers, which stop when it is dropped.
 pub struct Fleet {
@@ -56,8 +58,6 @@ pub struct Fleet {
 /// One simulated machine.
 struct Node {
     address: Ipv4Addr,
-    /// Set once the node has joined.
-    worker: OnceLock<Worker>,
     /// The values that were numbers, with the time at which each arrived.
     observations: Mutex<Vec<Observation>>,
     /// When the node last received its assignments, as it does at the start of each session.
@@ -89,7 +89,6 @@ impl Fleet {
         for number in self.nodes.len()..count {
             let node = Arc::new(Node {
                 address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + u32::try_from(number)?),
-                worker: OnceLock::new(),
                 observations: Mutex::default(),
                 assigned_at_ns: Mutex::default(),
             });
@@ -123,17 +122,6 @@ impl Fleet {
             .collect()
     }
 
-    /// Makes all workers renew their certificates at once, and waits until they have.
-    pub async fn renew_all(&self) {
-        let Some(runtime) = &self.runtime else { return };
-        let mut renewals = JoinSet::new();
-        for (node, _) in &self.nodes {
-            let renewal = host::ADDRESS.scope(node.address, Arc::clone(node).renew());
-            renewals.spawn_on(renewal, runtime.handle());
-        }
-        renewals.join_all().await;
-    }
-
     /// Stops the newest worker without telling the managers.
     pub fn lose_worker(&mut self) {
         self.nodes.pop().inspect(|(_, task)| task.abort());
@@ -150,8 +138,8 @@ impl Drop for Fleet {
 
 impl Node {
     async fn run(self: Arc<Self>, invitation: Invitation) {
-        let worker = match Box::pin(join(invitation)).await {
-            Ok(worker) => self.worker.get_or_init(|| worker),
+        let worker = &match Box::pin(join(invitation)).await {
+            Ok(worker) => worker,
             Err(error) => return eprintln!("cannot join: {error}"),
         };
 
@@ -177,13 +165,6 @@ impl Node {
             self.observe_values(worker),
             report_tasks(worker),
         );
-    }
-
-    async fn renew(self: Arc<Self>) {
-        let Some(worker) = self.worker.get() else { return };
-        while worker.renew().await.is_err() {
-            sleep(RENEW_RETRY).await;
-        }
     }
 
     async fn observe_values(&self, worker: &Worker) {

@@ -2,24 +2,24 @@
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use coffer_proto::v1::cluster_client::ClusterClient;
-use coffer_proto::v1::{InitRequest, JoinRequest, JoinTokensRequest};
+use coffer_proto::v1::nodes_client::NodesClient;
+use coffer_proto::v1::{InitRequest, JoinRequest, JoinTokensRequest, ListNodesRequest};
+use http::Uri;
 use rustix::mount::{UnmountFlags, unmount};
-use rustix::process::{Pid, Signal, Uid, kill_process};
-use rustix::thread::{capabilities, set_capabilities, set_thread_res_uid};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::UnixStream;
-use tonic::codegen::http::Uri;
 
 use crate::Failure;
 use crate::wire::Wire;
 
 /// How long to wait for a daemon to accept connections.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first manager's node port. The others use the following ports.
 const FIRST_PORT: u16 = 23_770;
 
@@ -71,21 +71,15 @@ pub fn sibling_binary(name: &str) -> PathBuf {
     current_exe.with_file_name(name)
 }
 
-/// The audit log size limit, which is large enough to keep all records from one run.
-pub const AUDIT_MAX_BYTES: u64 = 16 << 30;
-
 /// How a daemon is started.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    Plain,
-    Supervised,
+    /// With default limits, and the API port on.
     WithApi,
-    /// Like `WithApi`, with this memory budget, and otherwise the default limits.
-    WithLimits(u64),
-    /// Logs to a file at the default level, instead of printing warnings.
-    Logged,
-    /// Like `Logged`, and serves volumes.
-    WithVolumes,
+    /// With default limits, serving volumes.
+    VolumeHost,
+    /// With memory and audit limits that thousands of workers do not reach.
+    Large,
 }
 
 /// A running daemon.
@@ -98,50 +92,15 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Starts a daemon in new directories, and initializes a single-node cluster.
-    pub async fn init(program: &Path, parent: &Path) -> io::Result<Self> {
-        Ok(Self::cluster(program, parent, 1).await?.remove(0))
-    }
-
-    /// Like `init`, but runs the daemon under a supervisor.
-    pub async fn init_supervised(program: &Path, parent: &Path) -> io::Result<Self> {
-        Ok(Self::cluster_of(program, parent, 0..1, Mode::Supervised).await?.remove(0))
-    }
-
-    /// Returns the PID of the supervised daemon.
-    pub fn child(&self) -> Option<Pid> {
-        let path = format!("/proc/{0}/task/{0}/children", self.pid());
-        let children = std::fs::read_to_string(path).ok()?;
-        let is_daemon = |pid: &&str| {
-            std::fs::read(format!("/proc/{pid}/cmdline"))
-                .is_ok_and(|line| line.ends_with(b"--held\0"))
-        };
-        Pid::from_raw(children.split_whitespace().find(is_daemon)?.parse().ok()?)
-    }
-
     /// Starts a cluster of `count` managers. The first is the leader.
-    pub async fn cluster(program: &Path, parent: &Path, count: u16) -> io::Result<Vec<Self>> {
-        Self::cluster_of(program, parent, 0..count, Mode::Plain).await
-    }
-
-    /// Like `cluster`, with the API port on.
-    pub async fn cluster_with_api(
+    pub async fn cluster(
         program: &Path,
         parent: &Path,
         count: u16,
-    ) -> io::Result<Vec<Self>> {
-        Self::cluster_of(program, parent, 0..count, Mode::WithApi).await
-    }
-
-    /// Starts one manager for each number. Daemons that run at once need different numbers.
-    pub async fn cluster_of(
-        program: &Path,
-        parent: &Path,
-        numbers: Range<u16>,
         mode: Mode,
     ) -> io::Result<Vec<Self>> {
         let mut managers: Vec<Self> = Vec::new();
-        for number in numbers {
+        for number in 0..count {
             let daemon = Self::start(program, parent, number, mode)?;
             if let Some(leader) = managers.first() {
                 daemon.join(leader, true).await?;
@@ -183,10 +142,6 @@ impl Daemon {
         self.child.id()
     }
 
-    pub fn ip(&self) -> Ipv4Addr {
-        node_ip(self.number)
-    }
-
     /// Returns the address of the node port.
     pub fn addr(&self) -> String {
         node_addr(self.number)
@@ -197,27 +152,11 @@ impl Daemon {
         api_addr(self.number)
     }
 
-    /// Restarts the daemon with `--api-addr`.
-    pub async fn enable_remote_api(&mut self) -> io::Result<()> {
-        self.mode = Mode::WithApi;
-        self.restart(Signal::TERM)?;
-        self.connect().await.map(drop)
-    }
-
     /// Runs `coffer` as root, and returns its output.
     pub fn coffer(&self, line: &str) -> Result<String, Failure> {
         let mut command = Command::new(self.program.with_file_name("coffer"));
         command.env("COFFER_HOST", format!("unix://{}", self.socket().display()));
-        let output = command.args(line.split(' ')).output()?;
-        if !output.status.success() {
-            let error = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("coffer {line}: {}: {error}", output.status).into());
-        }
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-    }
-
-    pub fn state_dir(&self) -> PathBuf {
-        self.scratch.path().join("state")
+        crate::run(command.args(line.split(' ')))
     }
 
     pub fn socket(&self) -> PathBuf {
@@ -232,7 +171,7 @@ impl Daemon {
         self.scratch.path().join("docker.sock")
     }
 
-    /// Returns what the daemon has logged in `Mode::Logged`, including before any restarts.
+    /// Returns what the daemon has logged, including before any restarts.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.scratch.path().join("log")).unwrap_or_default()
     }
@@ -250,30 +189,6 @@ impl Daemon {
         }
     }
 
-    /// Connects to a running daemon as another user. Needs root.
-    pub async fn connect_as(&self, uid: u32) -> io::Result<Wire> {
-        let path = self.socket();
-        // Connect from a thread with the user's ID, which is what the daemon sees. The thread keeps
-        // root's capabilities to bypass the socket's permissions.
-        let thread = std::thread::spawn(move || {
-            let root_caps = capabilities(None)?;
-            set_thread_res_uid(Uid::ROOT, Uid::from_raw(uid), Uid::ROOT)?;
-            set_capabilities(None, root_caps)?;
-            std::os::unix::net::UnixStream::connect(path)
-        });
-        let stream = thread.join().expect("the connecting thread should not panic")?;
-        stream.set_nonblocking(true)?;
-        Wire::handshake(UnixStream::from_std(stream)?, &Uri::from_static("http://coffer.sock"))
-            .await
-    }
-
-    /// Stops the daemon with a signal, waits for it to exit, and restarts it in the same
-    /// directories.
-    pub fn restart(&mut self, signal: Signal) -> io::Result<()> {
-        self.stop(signal)?;
-        self.start_again()
-    }
-
     /// Sends a signal without waiting.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
@@ -288,7 +203,10 @@ impl Daemon {
 
     /// Stops the daemon with a signal.
     pub fn stop(&mut self, signal: Signal) -> io::Result<()> {
-        kill_process(Pid::from_child(&self.child), signal)?;
+        // The PID of a daemon that has been stopped may already belong to another process.
+        if self.child.try_wait()?.is_none() {
+            self.signal(signal)?;
+        }
         self.child.wait().map(drop)
     }
 
@@ -306,32 +224,52 @@ impl Drop for Daemon {
     }
 }
 
+/// Waits until the managers have a leader, and returns its index.
+pub async fn wait_for_leader(managers: &[Daemon]) -> io::Result<usize> {
+    let started = Instant::now();
+    loop {
+        match find_leader(managers).await {
+            Err(_) if started.elapsed() < LEADER_TIMEOUT => {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn find_leader(managers: &[Daemon]) -> io::Result<usize> {
+    let mut client = NodesClient::new(managers[0].connect().await?);
+    let list = client.list(ListNodesRequest {}).await.map_err(io::Error::other)?.into_inner();
+
+    let mut statuses = list.nodes.into_iter().filter_map(|node| node.manager);
+    let addr = statuses.find(|status| status.leader).map(|status| status.addr).unwrap_or_default();
+    let index = managers.iter().position(|daemon| daemon.addr() == addr);
+    index.ok_or_else(|| io::Error::other("the cluster has no leader"))
+}
+
 fn spawn(program: &Path, home: &Path, number: u16, mode: Mode) -> io::Result<Child> {
     let addr = node_addr(number);
     let mut command = Command::new(program);
-    command.args((mode == Mode::Supervised).then_some("supervisor"));
     command.arg("--state-dir").arg(home.join("state"));
     command.arg("--run-dir").arg(home.join("run"));
     command.args(["--listen-addr", &addr, "--advertise-addr", &addr]);
-    if let Mode::WithLimits(memory_budget) = mode {
-        command.args(["--memory-budget", &memory_budget.to_string()]);
-    } else {
-        command.args(["--memory-budget", "16000000000"]);
-        command.env("COFFERD_AUDIT_MAX_BYTES", AUDIT_MAX_BYTES.to_string());
+
+    match mode {
+        Mode::WithApi => {
+            command.args(["--api-addr", &api_addr(number)]);
+        }
+        Mode::VolumeHost => {
+            command.args(["--volumes", "--plugin-dir"]).arg(home.join("plugin"));
+            command.arg(format!("--docker-host=unix://{}", home.join("docker.sock").display()));
+        }
+        Mode::Large => {
+            command.args(["--memory-budget", "16000000000"]);
+            command.env("COFFERD_AUDIT_MAX_BYTES", (16_u64 << 30).to_string());
+        }
     }
-    if matches!(mode, Mode::WithApi | Mode::WithLimits(_)) {
-        command.args(["--api-addr", &api_addr(number)]);
-    }
-    if mode == Mode::WithVolumes {
-        command.args(["--volumes", "--plugin-dir"]).arg(home.join("plugin"));
-        command.arg(format!("--docker-host=unix://{}", home.join("docker.sock").display()));
-    }
-    if matches!(mode, Mode::Logged | Mode::WithVolumes) {
-        command.stderr(std::fs::File::options().create(true).append(true).open(home.join("log"))?);
-    } else {
-        command.args(["--log-level", "warn"]);
-    }
-    command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()
+
+    let log = std::fs::File::options().create(true).append(true).open(home.join("log"))?;
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()
 }
 
 async fn channel(path: &Path) -> io::Result<Wire> {

@@ -1,16 +1,21 @@
-//! Benchmark statistics and output: latency percentiles, medians, and text or JSON tables.
+//! Benchmark statistics and output: percentiles, medians, and text or JSON tables.
 
 use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-/// The latency samples from one measurement. They are sorted only when percentiles are requested.
-#[derive(Clone, Debug, Default)]
-pub struct Latencies(Vec<Duration>);
+/// The samples of one measurement.
+#[derive(Default)]
+pub struct Samples(Vec<f64>);
 
-impl Latencies {
-    pub fn push(&mut self, latency: Duration) {
-        self.0.push(latency);
+impl Samples {
+    pub fn push(&mut self, sample: f64) {
+        self.0.push(sample);
+    }
+
+    /// Adds a duration, in milliseconds.
+    pub fn push_ms(&mut self, duration: Duration) {
+        self.push(duration.as_secs_f64() * 1e3);
     }
 
     pub fn merge(&mut self, other: Self) {
@@ -21,14 +26,13 @@ impl Latencies {
         self.0.len()
     }
 
-    /// Returns the latencies at the given quantiles (0 to 1), in microseconds.
-    pub fn percentiles<const N: usize>(&mut self, quantiles: [f64; N]) -> [f64; N] {
-        self.0.sort_unstable();
-        let last = self.0.len().saturating_sub(1);
-        quantiles.map(|quantile| {
-            let index = (quantile * last as f64).round() as usize;
-            self.0.get(index).map_or(0.0, |latency| latency.as_secs_f64() * 1e6)
-        })
+    /// Returns the smallest sample that is at least as large as this percentage of them. With fewer
+    /// than 100 samples, p99 is the largest. Panics if there are none.
+    pub fn percentile(&self, percent: usize) -> f64 {
+        let mut sorted = self.0.clone();
+        sorted.sort_by(f64::total_cmp);
+        let rank = (sorted.len() * percent).div_ceil(100);
+        sorted[rank.checked_sub(1).expect("a measurement should have samples")]
     }
 }
 

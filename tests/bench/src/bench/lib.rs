@@ -1,32 +1,28 @@
-//! Code shared by the benchmark programs.
+//! The benchmarks that `make bench` publishes, and the code that they share with `bench-scale`.
 
 pub mod agents;
-pub mod api;
-pub mod app_starts;
-pub mod applying;
-pub mod consul;
-pub mod creates;
 pub mod daemon;
+pub mod docker;
 pub mod engine;
-pub mod etcd;
-pub mod failover;
 pub mod figures;
-pub mod handshakes;
 pub mod load;
 pub mod machine;
-pub mod nodes;
 pub mod openbao;
-pub mod packages;
-pub mod probes;
-pub mod reader;
-pub mod renewing;
-pub mod rotating;
-pub mod session;
-pub mod signing;
-pub mod slow_disk;
-pub mod swarm;
+pub mod published;
 pub mod vault;
 pub mod wire;
 
+use std::process::Command;
+
 /// An error that aborts a benchmark.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Runs a command to completion, and returns its output.
+pub fn run(command: &mut Command) -> Result<String, Failure> {
+    let output = command.output()?;
+    if !output.status.success() {
+        let error = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{command:?}: {}: {error}", output.status).into());
+    }
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+}

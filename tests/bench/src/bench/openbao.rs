@@ -1,109 +1,183 @@
-//! Runs a real OpenBao whose PKI engine stores each certificate in Raft storage. The setup favors
-//! OpenBao: it has one node and no audit device, and listens on a Unix socket without TLS.
+//! A three-node OpenBao cluster to compare Coffer with.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use serde_json::{Value, json};
-use tonic::Status;
 
+use crate::Failure;
 use crate::daemon::Scratch;
-use crate::engine::Engine;
-use crate::load::Client;
+use crate::vault::{Cluster, NODES, STARTUP_TIMEOUT, Servers};
 
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-const CLUSTER_ADDR: &str = "127.0.0.1:23769";
+/// The nodes' API ports. Each node also uses the following port.
+const PORTS: [u16; NODES] = [23_760, 23_762, 23_764];
 
-/// A running, unsealed server.
-pub struct OpenBao {
-    child: Child,
-    token: String,
+/// The timeouts of OpenBao's Raft.
+#[derive(Clone, Copy)]
+pub enum Timeouts {
+    Default,
+    /// The shortest that `performance_multiplier` allows, which are close to Coffer's defaults.
+    Short,
+}
+
+/// Three voters with Raft storage, TLS and a file audit device, and KV v2 at `secret/`.
+pub struct OpenBaoCluster {
+    /// The servers, with a token that may only use `secret/`.
+    pub servers: Servers,
+    /// The same servers, with the root token.
+    pub root: Servers,
+    program: PathBuf,
+    unseal_key: Value,
+    children: Vec<Child>,
     scratch: Scratch,
 }
 
-/// A client that sends the same signing request repeatedly.
-pub struct Signer {
-    connection: Engine,
-    body: String,
-}
-
-impl OpenBao {
-    /// Starts a server with a P-256 CA that signs for any name below `domain`.
-    pub async fn start(program: &Path, parent: &Path, domain: &str) -> io::Result<Self> {
+impl OpenBaoCluster {
+    pub async fn start(program: &Path, parent: &Path, timeouts: Timeouts) -> Result<Self, Failure> {
         let scratch = Scratch::new(parent, "openbao")?;
-        let config = json!({
-            "storage": { "raft": { "path": scratch.path(), "performance_multiplier": 1 } },
-            "listener": [
-                { "unix": { "address": scratch.path().join("api.sock") } },
-                { "tcp": { "address": "127.0.0.1:0", "cluster_address": CLUSTER_ADDR, "tls_disable": true } },
-            ],
-            "api_addr": "http://127.0.0.1",
-            "cluster_addr": format!("https://{CLUSTER_ADDR}"),
-            "log_level": "error",
-        });
-        let file = scratch.path().join("config.json");
-        fs::write(&file, config.to_string())?;
-        let mut command = Command::new(program);
-        let child = command.args(["server", "-config"]).arg(file).stdout(Stdio::null()).spawn()?;
-        let mut bao = Self { child, token: String::new(), scratch };
-        let keys = bao
-            .post_with_retry("/sys/init", json!({ "secret_shares": 1, "secret_threshold": 1 }))
-            .await?;
-        bao.token = keys["root_token"].as_str().unwrap_or_default().to_owned();
-        bao.post_with_retry("/sys/unseal", json!({ "key": keys["keys"][0] })).await?;
-        bao.post_with_retry("/sys/mounts/pki", json!({ "type": "pki" })).await?;
-        let root = json!({ "common_name": "root", "key_type": "ec", "key_bits": 256 });
-        bao.post_with_retry("/pki/root/generate/internal", root).await?;
-        let role = json!({
-            "allowed_domains": domain,
-            "allow_subdomains": true,
-            "key_type": "ec",
-            "no_store": false,
-            "ttl": "168h",
-        });
-        bao.post_with_retry("/pki/roles/bench", role).await?;
-        Ok(bao)
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    pub async fn signer(&self, csr: &str, name: &str) -> io::Result<Signer> {
-        let body = json!({ "csr": csr, "common_name": name }).to_string();
-        Ok(Signer { connection: self.connect().await?, body })
-    }
-
-    async fn connect(&self) -> io::Result<Engine> {
-        let connection = Engine::connect(&self.scratch.path().join("api.sock")).await?;
-        Ok(connection.for_api("/v1", format!("X-Vault-Token: {}\r\n", self.token)))
-    }
-
-    /// Sends a request, retrying while the server starts and elects itself.
-    async fn post_with_retry(&self, path: &str, body: Value) -> io::Result<Value> {
-        let start = Instant::now();
-        let body = body.to_string();
-        loop {
-            let result = async { self.connect().await?.call("POST", path, &body).await }.await;
-            if result.is_ok() || start.elapsed() > STARTUP_TIMEOUT {
-                return result;
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
+        let servers = Servers::self_signed(scratch.path())?;
+        let mut cluster = Self {
+            root: servers.clone(),
+            servers,
+            program: program.to_owned(),
+            unseal_key: Value::Null,
+            children: Vec::new(),
+            scratch,
+        };
+        for node in 0..NODES {
+            cluster.configure(node, timeouts)?;
+            cluster.children.push(cluster.spawn(node)?);
         }
+        cluster.initialize().await?;
+
+        let root = &cluster.root;
+        root.post_with_retry(0, "/sys/mounts/secret", json!({ "type": "kv-v2" })).await?;
+        let policy = r#"path "secret/*" { capabilities = ["create", "update", "read", "list"] }"#;
+        root.post_with_retry(0, "/sys/policies/acl/bench", json!({ "policy": policy })).await?;
+        let login =
+            root.post_with_retry(0, "/auth/token/create", json!({ "policies": ["bench"] })).await?;
+
+        cluster.servers = root.clone();
+        cluster.servers.token =
+            login["auth"]["client_token"].as_str().ok_or("no token")?.to_owned();
+        cluster.servers.wait_until_ready().await?;
+        Ok(cluster)
+    }
+
+    fn home(&self, node: usize) -> PathBuf {
+        self.scratch.path().join(node.to_string())
+    }
+
+    fn configure(&mut self, node: usize, timeouts: Timeouts) -> io::Result<()> {
+        let home = self.home(node);
+        let port = PORTS[node];
+        let addr = format!("127.0.0.1:{port}");
+        let first_port = PORTS[0];
+        let cluster_port = port + 1;
+        let multiplier = match timeouts {
+            Timeouts::Default => 0,
+            Timeouts::Short => 1,
+        };
+        let config = format!(
+            r#"storage "raft" {{
+                path = "."
+                performance_multiplier = {multiplier}
+                retry_join {{
+                    leader_api_addr = "https://127.0.0.1:{first_port}"
+                    leader_ca_cert_file = "../cert.pem"
+                }}
+            }}
+            listener "tcp" {{
+                address = "{addr}"
+                tls_cert_file = "../cert.pem"
+                tls_key_file = "../key.pem"
+            }}
+            audit "file" "file" {{
+                options {{ file_path = "audit.log" }}
+            }}
+            api_addr = "https://{addr}"
+            cluster_addr = "https://127.0.0.1:{cluster_port}""#
+        );
+
+        fs::create_dir(&home)?;
+        fs::write(home.join("config.hcl"), config)?;
+        self.root.addrs.push(addr);
+        Ok(())
+    }
+
+    fn spawn(&self, node: usize) -> io::Result<Child> {
+        let log = fs::File::create(self.home(node).join("log"))?;
+        let mut command = Command::new(&self.program);
+        command.args(["server", "-config=config.hcl"]).current_dir(self.home(node));
+        command.stdout(Stdio::null()).stderr(log).spawn()
+    }
+
+    /// Initializes and unseals the nodes, and waits until all are voters and auditing is on.
+    async fn initialize(&mut self) -> Result<(), Failure> {
+        let start = Instant::now();
+        let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
+        let keys = self.root.post_with_retry(0, "/sys/init", shares).await?;
+        self.root.token = keys["root_token"].as_str().ok_or("no root token")?.to_owned();
+        self.unseal_key = keys["keys"][0].clone();
+        for node in 0..NODES {
+            self.unseal(node).await?;
+        }
+
+        while start.elapsed() < STARTUP_TIMEOUT {
+            let raft = self.root.retry(0, "GET", "/sys/storage/raft/configuration", "").await?;
+            let members = raft["data"]["config"]["servers"].as_array().into_iter().flatten();
+            let voters = members.filter(|member| member["voter"] == true).count();
+            let devices = self.root.retry(0, "GET", "/sys/audit", "").await?;
+            if voters == NODES && devices["data"]["file/"].is_object() {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        Err("timed out waiting for OpenBao's voters and audit device".into())
+    }
+
+    async fn unseal(&self, node: usize) -> io::Result<()> {
+        let body = json!({ "key": self.unseal_key });
+        self.root.post_with_retry(node, "/sys/unseal", body).await.map(drop)
     }
 }
 
-impl Drop for OpenBao {
+impl Cluster for OpenBaoCluster {
+    fn servers(&self) -> &Servers {
+        &self.servers
+    }
+
+    fn pids(&self) -> Vec<u32> {
+        self.children.iter().map(Child::id).collect()
+    }
+
+    async fn leader(&self) -> io::Result<usize> {
+        for node in 0..NODES {
+            if self.root.retry(node, "GET", "/sys/leader", "").await?["is_self"] == true {
+                return Ok(node);
+            }
+        }
+        Err(io::Error::other("OpenBao has no leader"))
+    }
+
+    fn kill(&mut self, node: usize) -> io::Result<()> {
+        self.children[node].kill()?;
+        self.children[node].wait().map(drop)
+    }
+
+    async fn start_again(&mut self, node: usize) -> io::Result<()> {
+        self.children[node] = self.spawn(node)?;
+        self.unseal(node).await
+    }
+}
+
+impl Drop for OpenBaoCluster {
     fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
-impl Client for Signer {
-    async fn ask(&mut self) -> Result<(), Status> {
-        Ok(self.connection.call("POST", "/pki/sign/bench", &self.body).await.map(drop)?)
+        for child in &mut self.children {
+            child.kill().ok();
+            child.wait().ok();
+        }
     }
 }

@@ -1,66 +1,67 @@
-//! HTTPS clients for Vault's API, and a three-node OpenBao cluster to compare Coffer with.
+//! HTTPS clients for Vault's API, and a Coffer cluster that serves it.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use coffer_pki::pem::pem_to_der;
+use rustix::process::Signal;
 use rustls::client::Resumption;
-use rustls::crypto::ring::kx_group;
-use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use crate::Failure;
-use crate::daemon::Scratch;
+use crate::daemon::{Daemon, Mode, wait_for_leader};
 use crate::engine::Engine;
 
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The nodes' API ports. Each node also uses the following port.
-const PORTS: [u16; 3] = [23_760, 23_762, 23_764];
+/// The number of servers in a cluster.
+pub const NODES: usize = 3;
+pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+const VALUE_BYTES: usize = 1_024;
 
-/// A cluster that serves Vault's or Consul's API. Its first node is the leader.
+/// The processes of a Coffer or OpenBao cluster.
+#[allow(async_fn_in_trait, reason = "both implementations are in this crate")]
+pub trait Cluster {
+    fn servers(&self) -> &Servers;
+
+    fn pids(&self) -> Vec<u32>;
+
+    /// Returns the index of the leader.
+    async fn leader(&self) -> io::Result<usize>;
+
+    /// Kills a node, and waits for it to exit.
+    fn kill(&mut self, node: usize) -> io::Result<()>;
+
+    async fn start_again(&mut self, node: usize) -> io::Result<()>;
+}
+
+/// The addresses and credentials of a cluster. The first node leads a new cluster.
 #[derive(Clone)]
 pub struct Servers {
     pub addrs: Vec<String>,
-    pub pids: Vec<u32>,
     pub token: String,
-    ca: String,
     tls: TlsConnector,
-}
-
-fn connector(
-    ca: &str,
-    kx_groups: Vec<&'static dyn SupportedKxGroup>,
-) -> Result<TlsConnector, Failure> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(pem_to_der(ca)?.into_iter().map(Into::into));
-    let provider = Arc::new(CryptoProvider { kx_groups, ..coffer_ciphers::classical_provider() });
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    // A script has no earlier session to resume.
-    config.resumption = Resumption::disabled();
-    Ok(Arc::new(config).into())
 }
 
 impl Servers {
     /// Creates an empty list of servers whose certificates chain to `ca`.
     pub fn with_ca(ca: &str) -> Result<Self, Failure> {
-        let tls = connector(ca, coffer_ciphers::classical_provider().kx_groups)?;
-        let ca = ca.to_owned();
-        Ok(Self { addrs: Vec::new(), pids: Vec::new(), token: String::new(), ca, tls })
-    }
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(pem_to_der(ca)?.into_iter().map(Into::into));
+        let provider = Arc::new(coffer_ciphers::classical_provider());
+        let mut config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
 
-    /// Returns the same servers, with a client that prefers P-384 as some hardened systems do.
-    pub fn preferring_p384(&self) -> Result<Self, Failure> {
-        let kx_groups = vec![kx_group::SECP384R1, kx_group::SECP256R1, kx_group::X25519];
-        Ok(Self { tls: connector(&self.ca, kx_groups)?, ..self.clone() })
+        // An application that starts has no earlier session to resume.
+        config.resumption = Resumption::disabled();
+        Ok(Self { addrs: Vec::new(), token: String::new(), tls: Arc::new(config).into() })
     }
 
     /// Like `with_ca`, for a new `cert.pem` and `key.pem` in a directory.
@@ -69,7 +70,7 @@ impl Servers {
             -subj /CN=bench -keyout key.pem -out cert.pem -addext subjectAltName=IP:127.0.0.1 \
             -addext basicConstraints=CA:FALSE";
         let mut openssl = Command::new("openssl");
-        crate::packages::run(openssl.args(request.split(' ')).current_dir(directory))?;
+        crate::run(openssl.args(request.split(' ')).current_dir(directory))?;
         Self::with_ca(&fs::read_to_string(directory.join("cert.pem"))?)
     }
 
@@ -80,6 +81,31 @@ impl Servers {
         let header =
             (!self.token.is_empty()).then(|| format!("Authorization: Bearer {}\r\n", self.token));
         Ok(Engine::from_stream(stream).for_api("/v1", header.unwrap_or_default()))
+    }
+
+    /// Waits until every node accepts writes.
+    pub async fn wait_until_ready(&self) -> io::Result<()> {
+        for node in 0..NODES {
+            self.post_with_retry(node, "/secret/data/ready", json!({ "data": { "a": "b" } }))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the secrets `secret/FOLDER/SECRET`, where both names count from 0.
+    pub async fn fill(&self, folders: usize, secrets: usize) -> io::Result<()> {
+        let mut tasks = JoinSet::new();
+        for folder in 0..folders {
+            let mut connection = self.connect(0).await?;
+            tasks.spawn(async move {
+                for secret in 0..secrets {
+                    let path = format!("/secret/data/{folder}/{secret}");
+                    connection.call("POST", &path, &secret_body(0)).await?;
+                }
+                Ok(())
+            });
+        }
+        tasks.join_all().await.into_iter().collect()
     }
 
     /// Posts JSON, retrying while the cluster starts.
@@ -106,101 +132,50 @@ impl Servers {
     }
 }
 
-/// Three voters with Raft storage, TLS and a file audit device, and KV v2 at `secret/`.
-pub struct OpenBaoCluster {
+/// Returns the body of a write, with a value that differs for each number.
+pub fn secret_body(number: usize) -> String {
+    format!(r#"{{"data":{{"password":"{number:x<VALUE_BYTES$}"}}}}"#)
+}
+
+/// Three managers with default limits and the API port on.
+pub struct CofferCluster {
+    /// The servers, with a token that may only use `secret/`.
     pub servers: Servers,
-    pub root_token: String,
-    children: Vec<Child>,
-    scratch: Scratch,
+    pub managers: Vec<Daemon>,
 }
 
-impl OpenBaoCluster {
-    /// Starts the cluster, and logs in with a token that may only use `secret/`.
-    pub async fn start(program: &Path, parent: &Path) -> Result<Self, Failure> {
-        let scratch = Scratch::new(parent, "openbao")?;
-        let servers = Servers::self_signed(scratch.path())?;
-        let mut cluster =
-            Self { servers, root_token: String::new(), children: Vec::new(), scratch };
-        PORTS.into_iter().try_for_each(|port| cluster.spawn(program, port))?;
-        cluster.unseal().await?;
-        cluster.root_token.clone_from(&cluster.servers.token);
-        let servers = &mut cluster.servers;
-        servers.post_with_retry(0, "/sys/mounts/secret", json!({ "type": "kv-v2" })).await?;
-        let policy = r#"path "secret/*" { capabilities = ["create", "update", "read", "list"] }"#;
-        servers.post_with_retry(0, "/sys/policies/acl/bench", json!({ "policy": policy })).await?;
-        let login = servers
-            .post_with_retry(0, "/auth/token/create", json!({ "policies": ["bench"] }))
-            .await?;
-        servers.token = login["auth"]["client_token"].as_str().ok_or("no token")?.to_owned();
-        Ok(cluster)
-    }
+impl CofferCluster {
+    pub async fn start(cofferd: &Path, parent: &Path) -> Result<Self, Failure> {
+        let managers = Daemon::cluster(cofferd, parent, NODES.try_into()?, Mode::WithApi).await?;
+        let leader = &managers[0];
 
-    fn spawn(&mut self, program: &Path, port: u16) -> io::Result<()> {
-        let home = self.scratch.path().join(port.to_string());
-        let addr = format!("127.0.0.1:{port}");
-        fs::create_dir(&home)?;
-        let first_port = PORTS[0];
-        let cluster_port = port + 1;
-        let config = format!(
-            r#"storage "raft" {{
-                path = "."
-                retry_join {{
-                    leader_api_addr = "https://127.0.0.1:{first_port}"
-                    leader_ca_cert_file = "../cert.pem"
-                }}
-            }}
-            listener "tcp" {{
-                address = "{addr}"
-                tls_cert_file = "../cert.pem"
-                tls_key_file = "../key.pem"
-            }}
-            audit "file" "file" {{
-                options {{ file_path = "audit.log" }}
-            }}
-            api_addr = "https://{addr}"
-            cluster_addr = "https://127.0.0.1:{cluster_port}""#
-        );
-        fs::write(home.join("config.hcl"), config)?;
-        let mut command = Command::new(program);
-        let log = fs::File::create(home.join("log"))?;
-        command.args(["server", "-config=config.hcl"]).current_dir(home);
-        let child = command.stdout(Stdio::null()).stderr(log).spawn()?;
-        self.servers.addrs.push(addr);
-        self.servers.pids.push(child.id());
-        self.children.push(child);
-        Ok(())
-    }
-
-    /// Initializes and unseals the nodes, and waits until all are voters and auditing is on.
-    async fn unseal(&mut self) -> Result<(), Failure> {
-        let servers = &mut self.servers;
-        let start = Instant::now();
-        let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
-        let keys = servers.post_with_retry(0, "/sys/init", shares).await?;
-        servers.token = keys["root_token"].as_str().ok_or("no root token")?.to_owned();
-        for node in 0..PORTS.len() {
-            servers.post_with_retry(node, "/sys/unseal", json!({ "key": keys["keys"][0] })).await?;
-        }
-        while start.elapsed() < STARTUP_TIMEOUT {
-            let mut leader = servers.connect(0).await?;
-            let raft = leader.call("GET", "/sys/storage/raft/configuration", "").await?;
-            let members = raft["data"]["config"]["servers"].as_array().into_iter().flatten();
-            if members.filter(|member| member["voter"] == true).count() == PORTS.len()
-                && leader.call("GET", "/sys/audit", "").await?["data"]["file/"].is_object()
-            {
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-        Err("timed out waiting for OpenBao's voters and audit device".into())
+        let mut servers = Servers::with_ca(&leader.coffer("cluster api --ca")?)?;
+        servers.addrs = managers.iter().map(Daemon::api_addr).collect();
+        servers.token =
+            leader.coffer("access token create -qy bench --role developer --names secret/*")?;
+        servers.wait_until_ready().await?;
+        Ok(Self { servers, managers })
     }
 }
 
-impl Drop for OpenBaoCluster {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            child.kill().ok();
-            child.wait().ok();
-        }
+impl Cluster for CofferCluster {
+    fn servers(&self) -> &Servers {
+        &self.servers
+    }
+
+    fn pids(&self) -> Vec<u32> {
+        self.managers.iter().map(Daemon::pid).collect()
+    }
+
+    async fn leader(&self) -> io::Result<usize> {
+        wait_for_leader(&self.managers).await
+    }
+
+    fn kill(&mut self, node: usize) -> io::Result<()> {
+        self.managers[node].stop(Signal::KILL)
+    }
+
+    async fn start_again(&mut self, node: usize) -> io::Result<()> {
+        self.managers[node].start_again()
     }
 }
