@@ -30,13 +30,13 @@ macro_rules! fuzz_tests {
 for_all_targets!(fuzz_tests);
 
 fn assert_survives(name: &str, target: FuzzTarget) {
-    let seconds = std::env::var("COFFER_FUZZ_SECS").map_or(1, |text| text.parse().unwrap());
+    let seconds = std::env::var("COFFER_FUZZ_SECS").map_or(1.0, |text| text.parse().unwrap());
     let seed = SeededRng::seed();
     let inputs = match std::env::var("COFFER_FUZZ_INPUT") {
         Ok(hex) => vec![from_hex(&hex)],
         Err(_) => corpus(name),
     };
-    if let Err(input) = fuzz(name, target, &inputs, Duration::from_secs(seconds), seed) {
+    if let Err(input) = fuzz(name, target, &inputs, Duration::from_secs_f64(seconds), seed) {
         panic!("COFFER_SEED={seed} found COFFER_FUZZ_INPUT={}", hex(&input));
     }
 }

@@ -40,10 +40,14 @@ use prost::Message;
 
 use crate::disk::{FaultyDisk, Image};
 
+mod compose;
 mod dns;
+mod engines;
 mod vault;
 
+pub use compose::{env_file, placeholder};
 pub use dns::dns;
+pub use engines::{engine_reply, systemctl_show};
 pub use vault::{vault_body, vault_path};
 
 /// Passes the names of all targets to another macro.
@@ -51,8 +55,9 @@ macro_rules! for_all_targets {
     ($action:ident) => {
         $action! {
             acme_json acme_jws audit backup balancer ca_answer certificate csr disk_key dns
-            join_token jwt keyring labels log_segment login name node object_id oidc pem policy_file
-            root snapshot strangers template vault_body vault_path workload
+            engine_reply env_file join_token jwt keyring labels log_segment login name node
+            object_id oidc pem placeholder policy_file root snapshot strangers systemctl_show
+            template vault_body vault_path workload
         }
     };
 }
