@@ -2,7 +2,8 @@
 umask 022
 version=$(sed -n '/^\[workspace\.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 built=${CARGO_TARGET_DIR:-target}
-targets='amd64 arm64 client-amd64 client-arm64'
+architectures='amd64 arm64'
+targets="$architectures client-amd64 client-arm64"
 oldest_glibc=2.28
 export LC_ALL=C.UTF-8
 # Archives record this time instead of the current one, so the same input gives the same bytes.

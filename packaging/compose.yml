@@ -2,7 +2,7 @@
 name: coffer
 
 x-manager: &manager
-  image: coffer:0.10.0
+  image: coffer:0.11.0
   pull_policy: never
   restart: unless-stopped
   read_only: true
