@@ -1,6 +1,7 @@
 //! Tests which files `make install` and the Debian package install, remove and keep.
 
 pub(crate) mod clean_root;
+mod lintian;
 mod release;
 mod site;
 

@@ -8,6 +8,7 @@ use coffer_tests::packages::{conda, debian, debian_image};
 use coffer_tests::packages::debian_root;
 
 use super::{BUILD_LATER_VERSION, Machine, install_upgrade_and_purge};
+use crate::packaging::lintian;
 
 /// A script that copies this architecture's artifacts from `$1` into the directory that becomes the
 /// machine's `/media`. Any further arguments are extra files to copy.
@@ -46,6 +47,12 @@ fn released_deb_works_on_debian_11_and_12() {
         print!("Debian {}", machine.run("cat /etc/debian_version"));
         install_upgrade_and_purge(&machine);
     }
+}
+
+#[test]
+#[ignore = "needs a release: run .ci/long packages"]
+fn released_debs_pass_lintian() {
+    lintian::assert_packages_pass(&dist());
 }
 
 #[test]
