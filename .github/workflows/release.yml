@@ -1,4 +1,5 @@
-# Publishes the output of `make release` for a version tag. See docs/how-to/release.md.
+# Publishes the packages, the container image and the documentation site for a version tag.
+# docs/how-to/release.md lists what the repository's owner must set up.
 name: Release
 
 on:
@@ -54,8 +55,26 @@ jobs:
           path: target/programs/${{ matrix.target }}
           if-no-files-found: error
 
+  # This runs before anything is published, so that a broken link stops the release.
+  build-site:
+    needs: check
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make site
+      - uses: actions/upload-pages-artifact@v5
+        with:
+          path: target/site
+          # Keep it for longer than the default of one day, in case `publish` waits for approval.
+          retention-days: 30
+
   publish:
-    needs: build
+    needs: [build, build-site]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -69,13 +88,15 @@ jobs:
           python-version: "3.11"
       - uses: actions/download-artifact@v8
         with:
+          pattern: "*64"
           path: target/programs
       - name: Install the tools
         run: |
           sudo apt-get update
-          sudo apt-get install --yes rpm
+          sudo apt-get install --yes debian-archive-keyring rpm
           pip install -r packaging/requirements.txt
           rustup toolchain install
+      - run: packaging/base amd64 && packaging/base arm64
       - name: Package and sign
         env:
           KEY: ${{ secrets.RELEASE_SIGNING_KEY }}
@@ -95,3 +116,35 @@ jobs:
           gh release create "$GITHUB_REF_NAME" target/dist/* --verify-tag --prerelease="$early" \
             --title "Coffer ${GITHUB_REF_NAME#v}" \
             --notes "See CHANGELOG.md for the changes, and docs/how-to/install.md to install."
+
+  publish-image:
+    needs: publish
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - run: sudo apt-get update && sudo apt-get install --yes buildah
+      - run: gh release download "$GITHUB_REF_NAME" --pattern 'coffer-image-*' --dir target/dist
+      - name: Push to the repository's registry
+        run: |
+          printenv GH_TOKEN | buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
+          packaging/push "ghcr.io/${GITHUB_REPOSITORY,,}"
+
+  publish-site:
+    needs: publish
+    runs-on: ubuntu-24.04
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    permissions:
+      id-token: write
+      pages: write
+    steps:
+      - id: deploy
+        uses: actions/deploy-pages@v5
