@@ -45,7 +45,7 @@ fn run_expecting_error(node: &Node, verb: &str, key: &str, file: &str) -> String
 }
 
 /// Returns the paths and contents of all files under a directory.
-fn dir_contents(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+pub(crate) fn dir_contents(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();
@@ -321,6 +321,6 @@ fn invalid_save_request_writes_no_file() {
 
 mod certificates;
 mod locked;
-mod released;
+pub(crate) mod released;
 mod scheduled;
 mod secrets;

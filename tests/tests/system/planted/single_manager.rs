@@ -169,11 +169,10 @@ fn values_encrypted_by_an_older_version_still_decrypt() {
         "values_encrypted_by_an_older_version_still_decrypt",
         &["sealed-without-associated-data"],
         |planted| {
-            let node = planted.node().with_log_segment_size(64 << 10);
-            coffer_tests::golden::copy("format-1", &node.state_dir());
+            let node = crate::golden::with_state(planted.node(), "format-2");
             let _daemon = restart_daemon(&node)?;
             match inspect(&node, "motd")?.data.as_slice() {
-                b"hello" => Ok(()),
+                b"welcome" => Ok(()),
                 other => Err(format!("the value decrypts to {other:?}")),
             }
         },
