@@ -4,6 +4,7 @@
 //! Without it, a copy of this build is used as the older one, and the load is lighter.
 
 mod fleet;
+mod from_0_10;
 mod load;
 
 use std::path::PathBuf;
