@@ -15,12 +15,12 @@ areas() {
 ansible         Ansible and Debian 13
 certificates    nginx, HAProxy, Redis, GnuTLS, NSS, CFSSL, lego, Pebble and scanners
 console         Chromium, Playwright and axe
-consul          Consul, py-consul, Traefik, Prometheus, Docker Engine and OpenBao
+consul          Consul, py-consul, Traefik, Prometheus, Docker Engine, Compose and OpenBao
 databases       PostgreSQL, MariaDB and Redis
 docker          Docker Engine, Compose, docker-py and bollard
 guides          the ACME, Consul and Vault clients, databases and unlock tools that the guides use
 infrastructure  nginx, HAProxy, tinyproxy, OpenSSL 4, rsyslog, Prometheus, Kubernetes and Nomad
-packaging       cargo-deny and actionlint
+packaging       cargo-deny, actionlint and lintian
 podman          Debian 13, with its Podman and Docker Engine
 site            Zensical, Chromium and Playwright
 unlock          swtpm, Tang, clevis and systemd
