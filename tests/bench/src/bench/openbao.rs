@@ -76,14 +76,14 @@ impl OpenBaoCluster {
         let addr = format!("127.0.0.1:{port}");
         let first_port = PORTS[0];
         let cluster_port = port + 1;
-        let multiplier = match timeouts {
-            Timeouts::Default => 0,
-            Timeouts::Short => 1,
+        let tuning = match timeouts {
+            Timeouts::Default => "",
+            Timeouts::Short => "performance_multiplier = 1",
         };
         let config = format!(
             r#"storage "raft" {{
                 path = "."
-                performance_multiplier = {multiplier}
+                {tuning}
                 retry_join {{
                     leader_api_addr = "https://127.0.0.1:{first_port}"
                     leader_ca_cert_file = "../cert.pem"

@@ -96,11 +96,11 @@ impl Servers {
     pub async fn fill(&self, folders: usize, secrets: usize) -> io::Result<()> {
         let mut tasks = JoinSet::new();
         for folder in 0..folders {
-            let mut connection = self.connect(0).await?;
+            let servers = self.clone();
             tasks.spawn(async move {
                 for secret in 0..secrets {
                     let path = format!("/secret/data/{folder}/{secret}");
-                    connection.call("POST", &path, &secret_body(0)).await?;
+                    servers.retry(0, "POST", &path, &secret_body(0)).await?;
                 }
                 Ok(())
             });
