@@ -8,6 +8,7 @@
 mod clients;
 mod cluster;
 mod commands;
+mod compose_app;
 mod faults;
 pub(crate) mod heap;
 mod resources;
@@ -37,6 +38,8 @@ const NODES: usize = 5;
 /// A leak shows only in a process that lives long enough.
 const STEADY: [usize; 2] = [0, MANAGER];
 const MANAGER: usize = 2;
+/// The node that has an engine and begins as a manager, which can import an app without a login.
+const APP_MANAGER: usize = 1;
 /// A log segment size small enough to cause snapshots and purges at this rate of writes.
 const SEGMENT_BYTES: u32 = 128 << 10;
 /// The time without faults between two steps of the steady phase.
@@ -48,7 +51,7 @@ fn mixed_workloads_survive_faults_and_a_restore() {
     let minutes = std::env::var("COFFER_PRODUCTION_MINUTES")
         .map_or(0, |text| text.parse().expect("COFFER_PRODUCTION_MINUTES is a number"));
     let hosts = Hosts::for_test(NODES);
-    let engines = Engine::start_many(if minutes == 0 { 1 } else { 2 });
+    let mut engines = Engine::start_many(2);
     let node = |index: usize| {
         let node = engines.get(index).map_or_else(Node::for_test, node_for_engine);
         let mut environment = faketime::environment(&node);
@@ -65,7 +68,7 @@ fn mixed_workloads_survive_faults_and_a_restore() {
     );
     let clients = Clients::new(path);
     let is_over = &AtomicBool::new(false);
-    let mut cluster = Cluster::form(&hosts, &engines, &nodes, &clients, seed);
+    let mut cluster = Cluster::form(&hosts, &mut engines, &nodes, &clients, seed);
     cluster.deploy(if minutes == 0 { "5s" } else { "15s" });
     let samples = &Samples::default();
     thread::scope(|scope| {

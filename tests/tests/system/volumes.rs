@@ -4,7 +4,7 @@
 mod accidents;
 mod certificates;
 pub(crate) mod compose;
-mod compose_apps;
+pub(crate) mod compose_apps;
 pub(crate) mod credentials;
 mod folders;
 mod holders;

@@ -13,7 +13,7 @@ use coffer_tests::{Daemon, Node, binaries, supervisor};
 use rustix::process::Signal;
 
 use super::clients::Clients;
-use super::{MANAGER, NODES};
+use super::{APP_MANAGER, MANAGER, NODES};
 use crate::access::people::words;
 use crate::operations::journal::Journal;
 use crate::operations::settle::{list, require};
@@ -27,7 +27,7 @@ const LASTING_WARNINGS: [&str; 2] = ["former manager", "old versions are still i
 pub struct Cluster<'a> {
     pub hosts: &'a Hosts,
     /// The Docker Engines of the first nodes.
-    pub engines: &'a [Engine],
+    pub engines: &'a mut [Engine],
     pub nodes: &'a [Node],
     pub clients: &'a Clients,
     pub supervisors: [Option<Daemon<'a>>; NODES],
@@ -37,6 +37,8 @@ pub struct Cluster<'a> {
     pub is_steady: bool,
     /// The expiry of the certificate that a unit last loaded.
     pub certificate_expiry_secs: u64,
+    /// The number in the Compose app's current password.
+    pub password: u64,
     pub random: SeededRng,
     pub journal: Journal,
 }
@@ -45,7 +47,7 @@ impl<'a> Cluster<'a> {
     /// Forms a cluster of two workers and three managers, with autolock on.
     pub fn form(
         hosts: &'a Hosts,
-        engines: &'a [Engine],
+        engines: &'a mut [Engine],
         nodes: &'a [Node],
         clients: &'a Clients,
         seed: u64,
@@ -57,9 +59,10 @@ impl<'a> Cluster<'a> {
             clients,
             supervisors: Default::default(),
             ids: Vec::new(),
-            managers: (MANAGER..NODES).collect(),
+            managers: vec![APP_MANAGER, MANAGER, 3],
             is_steady: false,
             certificate_expiry_secs: 0,
+            password: 0,
             random: SeededRng::new(seed),
             journal: Journal::new(seed),
         };
@@ -174,11 +177,15 @@ impl Drop for Cluster<'_> {
             return;
         }
         (0..NODES).for_each(|index| self.remove_container(index));
+        self.remove_app();
         let name = format!("coffer-production-{}", coffer_tests::scratch::random_name());
         let dir = coffer_tests::scratch::failures_dir().join(name);
         for (index, node) in self.nodes.iter().enumerate() {
             let node_dir = dir.join(index.to_string());
             fs::create_dir_all(&node_dir).ok();
+            if let Some(engine) = self.engines.get(index) {
+                fs::write(node_dir.join("dockerd.err"), engine.log()).ok();
+            }
             // Move the log, because a dropped `Daemon` would print all of it.
             fs::rename(node.scratch().path("cofferd.err"), node_dir.join("cofferd.err")).ok();
             self.power_off(&[index]);

@@ -114,7 +114,7 @@ impl Cluster<'_> {
             let tasks = query(self.manager(), &line)?;
             let is_running = |task: &str| {
                 task.contains(":Running")
-                    && !["shop", "app"].iter().any(|volume| task.starts_with(volume))
+                    && !["shop", "app", "store"].iter().any(|volume| task.starts_with(volume))
             };
             require(!tasks.lines().any(is_running), &tasks)
         });

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use super::cluster::Cluster;
 use super::{NODES, STEADY};
 use crate::operations::settle::require;
+use crate::volumes::compose::link_driver;
 
 const JUMP_SECS: i64 = 400 * 86_400;
 
@@ -45,7 +46,8 @@ impl Fault {
 }
 
 impl Cluster<'_> {
-    /// Chooses a fault's victims, and removes the containers of those that will reboot.
+    /// Chooses a fault's victims, and begins the Compose app's restarts. The other containers do
+    /// not survive a reboot, and are removed before one.
     pub fn prepare(&mut self, fault: Fault) -> Vec<usize> {
         let is_fatal = !matches!(fault, Fault::Pause | Fault::Partition | Fault::WrongClock);
         let spares_steady = self.is_steady && is_fatal || fault == Fault::RebootMajority;
@@ -58,8 +60,18 @@ impl Cluster<'_> {
             victims = vec![if hits_leader { leader } else { random_victim }];
             self.journal.log(&format!("the leader is {leader}"));
         }
-        if matches!(fault, Fault::Reboot | Fault::RebootMajority | Fault::RebootAll) {
-            victims.iter().for_each(|index| self.remove_container(*index));
+
+        let is_reboot = matches!(fault, Fault::Reboot | Fault::RebootMajority | Fault::RebootAll);
+        let rebooting = if is_reboot { &victims[..] } else { &[] };
+        rebooting.iter().for_each(|index| self.remove_container(*index));
+        self.begin_app_restarts(rebooting);
+
+        // Docker may begin to shut down while `cofferd` still runs.
+        for index in rebooting {
+            if *index < self.engines.len() && self.random.next_bool() {
+                self.journal.log(&format!("Docker on {index} stops first"));
+                self.engines[*index].signal(Signal::TERM);
+            }
         }
         victims
     }
@@ -110,17 +122,29 @@ impl Cluster<'_> {
 
     fn reboot(&mut self, victims: &[usize]) {
         self.power_off(victims);
+        for index in victims {
+            if let Some(engine) = self.engines.get_mut(*index) {
+                engine.shut_down();
+            }
+        }
+
         if victims.len() == 1 {
             self.check_majority_serves();
         }
         if victims.len() < NODES {
             self.pause(10_000);
         }
+
         let mut order = victims.to_vec();
         order.rotate_left(self.random.below(victims.len()));
         for index in order {
             fs::remove_dir_all(self.nodes[index].run_dir()).unwrap();
             self.power_on(index);
+
+            // As in the packaged unit, Docker starts after `cofferd`, which may still be locked.
+            if let Some(engine) = self.engines.get_mut(index) {
+                engine.boot(&link_driver(&self.nodes[index]));
+            }
         }
     }
 

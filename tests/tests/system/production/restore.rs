@@ -11,10 +11,11 @@ use crate::backup::IDENTITY;
 use crate::operations::settle::require;
 
 /// Commands whose output must be the same after the restore.
-const INVENTORY: [&str; 14] = [
+const INVENTORY: [&str; 15] = [
     "secret ls --format {{.ID}}:{{.Name}}",
     "secret read db",
     "secret read prod/RELEASE",
+    "secret read store/PASSWORD",
     "secret read db@standby",
     "secret inspect db --format {{.Rotation.Job}}:{{.Rotation.Rounds}}",
     "secret read secret/app/counter",
@@ -43,6 +44,7 @@ impl Cluster<'_> {
         let serials = run(old, CERTIFICATES);
         self.wait_for_backup(self.applied_index());
         (0..NODES).for_each(|index| self.remove_container(index));
+        self.remove_app();
         self.power_off(&Vec::from_iter(0..NODES));
 
         let dir = old.scratch().path("backups");

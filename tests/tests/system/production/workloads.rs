@@ -17,9 +17,9 @@ use crate::access::people::words;
 use crate::backup::RECIPIENT;
 use crate::operations::settle::require;
 use crate::secrets::environments::import;
+use crate::volumes::compose_apps::prepare;
 use crate::volumes::credentials::{read_credential, request_credential};
 use crate::volumes::notifications::docker;
-use crate::volumes::variables::set_up_runtime;
 
 /// The script that the tasks and containers run. After each change, it prints a verdict on all its
 /// reads so far, Vault's counter, and the line of its certificate that contains the serial number.
@@ -81,7 +81,8 @@ impl Cluster<'_> {
         run(&format!("volume create shop --all-nodes {GRANTS} --cert web,ttl=1h"));
         import(manager, "prod/", "RELEASE=0\nFLAG_0=0");
         run("volume create app --all-nodes --folder prod/ --env");
-        self.engines.iter().zip(self.nodes).for_each(|(engine, node)| set_up_runtime(engine, node));
+        self.engines.iter().zip(self.nodes).for_each(|(engine, node)| prepare(engine, node));
+        self.import_app();
     }
 
     /// Waits until every workload has made progress, and checks that no write is lost.
@@ -101,6 +102,7 @@ impl Cluster<'_> {
         self.check_nodes();
         self.check_volumes(vault);
         self.check_variables(vault);
+        self.check_app();
 
         self.wait("the tasks", || self.check_tasks(manager, NODES, vault));
         self.wait("the catalog", || self.check_catalog("web", NODES));
@@ -195,7 +197,7 @@ impl Cluster<'_> {
 
     /// Edits the folder, and checks that each container restarts with exactly the new variables.
     fn check_variables(&self, release: u64) {
-        for engine in self.engines {
+        for engine in self.engines.iter() {
             if engine.call("GET", "/containers/app/json", "").unwrap().status == 404 {
                 let command = "run -d --name app --network none --runtime coffer \
                     --label coffer.on-rotation=restart --label coffer.watch-for=0 \
@@ -217,7 +219,7 @@ impl Cluster<'_> {
         // Purge the old flag so that deleted secrets do not accumulate. It may not exist.
         query(self.manager(), &format!("secret rm --purge prod/FLAG_{}", 1 - release % 2)).ok();
 
-        for engine in self.engines {
+        for engine in self.engines.iter() {
             self.wait("the container's variables", || {
                 let line = docker(engine, &["logs", "--tail", "1", "app"]).stdout;
                 require(line.trim() == format!("{release} {release}"), &line)
@@ -239,7 +241,7 @@ impl Cluster<'_> {
             self.journal.log("the volume's certificate renewed itself");
         }
 
-        for engine in self.engines {
+        for engine in self.engines.iter() {
             start_container(engine);
             self.wait("the container", || {
                 let line = docker(engine, &["logs", "--tail", "1", "shop"]).stdout;

@@ -22,7 +22,7 @@ const IMPORT: &str = "coffer import compose --prefix prod/shop/ --yes --no-backu
 
 /// The oldest supported version, the newest that cannot list env files, and a recent one.
 const OLDEST: &str = "2.29.0";
-const USUAL: &str = "2.40.1";
+pub(crate) const USUAL: &str = "2.40.1";
 const NEWEST: &str = "5.5.1";
 
 /// Begins a Compose file. The image ignores its arguments, and waits.
@@ -33,14 +33,14 @@ const ENTRYPOINT: &str = r#"["sh", "-c", "trap exit TERM; sleep 1000 & wait", "s
 type Processes = BTreeMap<String, (Vec<String>, Vec<String>)>;
 
 /// A directory with a Compose project, on a host that has Docker and Coffer.
-struct App<'a> {
+pub(crate) struct App<'a> {
     engine: &'a Engine,
     node: &'a Node,
     scratch: Scratch,
 }
 
 /// Sets up the runtime, and creates the image `app:1`.
-fn prepare(engine: &Engine, node: &Node) {
+pub(crate) fn prepare(engine: &Engine, node: &Node) {
     set_up_runtime(engine, node);
     let image = engine.dir().join("image.tar");
     let mut import = docker();
@@ -50,7 +50,7 @@ fn prepare(engine: &Engine, node: &Node) {
 }
 
 impl<'a> App<'a> {
-    fn new(engine: &'a Engine, node: &'a Node, compose_version: &str) -> Self {
+    pub(crate) fn new(engine: &'a Engine, node: &'a Node, compose_version: &str) -> Self {
         let scratch = Scratch::new();
         for dir in ["shop", "docker/cli-plugins"] {
             fs::create_dir_all(scratch.path(dir)).unwrap();
@@ -60,11 +60,11 @@ impl<'a> App<'a> {
         Self { engine, node, scratch }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.scratch.path("shop").join(name)
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         let header = if name.ends_with(".yml") { HEADER } else { "" };
         fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
         fs::write(self.path(name), [header, text].concat()).unwrap();
@@ -92,7 +92,7 @@ impl<'a> App<'a> {
 
     /// Runs a script that must succeed, and returns both of its outputs.
     #[track_caller]
-    fn output(&self, script: &str) -> String {
+    pub(crate) fn output(&self, script: &str) -> String {
         let run = self.run(script);
         assert_eq!(run.code, Some(0), "{script}: {run:?}");
         run.stdout + &run.stderr
