@@ -28,7 +28,7 @@ struct IssueRequest {
     #[prost(uint32, tag = "1000")]
     coffer_level: u32,
     #[prost(uint32, tag = "1004")]
-    coffer_protocol: u32,
+    protocol: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -52,12 +52,8 @@ pub(super) fn request_certificate(
     csr: &[u8],
     token: &str,
 ) -> Result<String, Status> {
-    let request = IssueRequest {
-        csr: csr.to_vec(),
-        token: token.to_owned(),
-        coffer_level: 1,
-        coffer_protocol: 1,
-    };
+    let request =
+        IssueRequest { csr: csr.to_vec(), token: token.to_owned(), coffer_level: 1, protocol: 1 };
     let response = impostor.call(manager, ISSUE, &request)?;
     Ok(IssueResponse::decode(&response[..]).expect("the response decodes").node_id)
 }
@@ -82,7 +78,7 @@ fn node_without_a_protocol_version_cannot_join() {
     let node = &Node::for_test().with_address();
     let _daemon = node.start_cluster();
     let token = token(node, "worker");
-    let request = IssueRequest { csr: new_csr(), token, coffer_level: 1, coffer_protocol: 0 };
+    let request = IssueRequest { csr: new_csr(), token, coffer_level: 1, protocol: 0 };
 
     let refusal = Impostor::from_node(node).call(node, ISSUE, &request).unwrap_err();
 
