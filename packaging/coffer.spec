@@ -31,6 +31,15 @@ Each node runs the daemon, cofferd. The command-line client is coffer.
 mkdir -p "%{buildroot}"
 cp -a "%{_topdir}/root/." "%{buildroot}"
 
+%pre
+# The new cofferd would refuse the state of 0.10, and the programs that can save it would be gone.
+if [ "$(od -An -tx1 -j8 -N2 /var/lib/coffer/cluster/disk.key 2>/dev/null)" = " 01 00" ]; then
+	echo "coffer: /var/lib/coffer was written by Coffer 0.10, which this version cannot read. First run
+        'coffer backup save' on a manager, stop cofferd, and move that directory aside. Then install
+        this version, and run 'coffer backup restore'." >&2
+	exit 1
+fi
+
 %post
 if command -v systemd-sysusers >/dev/null; then
 	systemd-sysusers coffer.conf

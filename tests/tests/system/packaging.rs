@@ -12,7 +12,7 @@ use std::process::Command;
 
 use coffer_tests::binaries::{programs, source_tree};
 use coffer_tests::node::clean_command;
-use coffer_tests::{Daemon, Node, Run, Scratch, needs};
+use coffer_tests::{Daemon, Node, Run, Scratch, golden, needs};
 
 /// Runs a `Makefile` target with the binaries under test, and returns its output.
 #[track_caller]
@@ -155,10 +155,8 @@ fn create_fake_root(scratch: &Scratch) -> PathBuf {
     root
 }
 
-/// Runs dpkg in the fake root. Returns its stderr and the `systemctl` actions applied to the
-/// daemon.
-#[track_caller]
-fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (String, Vec<String>) {
+/// Runs dpkg in the fake root.
+fn try_dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> Run {
     fs::write(scratch.path("calls"), "").unwrap();
     let path = std::env::var("PATH").unwrap();
     let mut dpkg = clean_command(Path::new("dpkg"));
@@ -166,7 +164,14 @@ fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (Stri
     dpkg.envs(environment.iter().copied());
     dpkg.arg(format!("--root={}", scratch.path("root").display())).arg("--log=/dev/null");
     dpkg.args(["--force-script-chrootless", "--force-depends", "--force-unsafe-io"]).args(args);
-    let run = Run::execute(&mut dpkg, b"");
+    Run::execute(&mut dpkg, b"")
+}
+
+/// Like `try_dpkg`, but requires success. Returns its stderr and the `systemctl` actions applied to
+/// the daemon.
+#[track_caller]
+fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (String, Vec<String>) {
+    let run = try_dpkg(scratch, args, environment);
     assert_eq!(run.code, Some(0), "{run:?}");
     let calls = fs::read_to_string(scratch.path("calls")).unwrap();
     let verb_of = |line: &str| {
@@ -176,6 +181,26 @@ fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (Stri
     let verbs =
         verbs.filter(|verb| ["start", "stop", "restart", "reload"].contains(&verb.as_str()));
     (run.stderr, verbs.collect())
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn package_is_not_installed_over_the_state_of_0_10() {
+    needs::root();
+    needs::programs(&["dpkg-deb", "deb-systemd-helper", "make"]);
+    let scratch = Scratch::new();
+    let root = create_fake_root(&scratch);
+    let package = build_package(&scratch);
+    let state = root.join("var/lib/coffer");
+
+    golden::copy("format-1", &state);
+    let run = try_dpkg(&scratch, &["--install", &package], &[]);
+    assert!(run.stderr.contains("was written by Coffer 0.10"), "{run:?}");
+    assert!(!root.join("usr/bin/cofferd").exists());
+
+    fs::remove_dir_all(&state).unwrap();
+    golden::copy("format-2-worker", &state);
+    assert_eq!(dpkg(&scratch, &["--install", &package], &[]).1, ["start"]);
 }
 
 #[test]
