@@ -5,7 +5,7 @@
 # make image            builds a container image of a dedicated manager and the client
 # make release          builds and signs all release files; see docs/how-to/release.md
 # make site             builds the documentation site in target/site; needs Python 3.11 and pip
-# make bench            compares Coffer with other systems, as root; see docs/notes/performance.md
+# make bench            compares Coffer with OpenBao, as root; see docs/notes/performance.md
 #
 # PREFIX=/usr           installs there instead of /usr/local
 # DESTDIR=DIR           is prepended to every path, for packaging
