@@ -23,6 +23,28 @@ pub struct Content {
     pub has_variable: bool,
     /// Where the value is in the file, including any quotes.
     pub span: Range<usize>,
+    tail: Tail,
+}
+
+/// What follows a value on its line.
+#[derive(Clone, Copy)]
+enum Tail {
+    Nothing,
+    /// A comment after a space, which ends any value that is not empty.
+    Comment,
+    /// Text that only a closing quote keeps out of the value, as in `A='b'#c`.
+    Text,
+}
+
+impl Tail {
+    fn of(rest: &str) -> Self {
+        let line = rest.split('\n').next().unwrap_or_default();
+        match line.split_once(" #") {
+            None if line.trim().is_empty() => Self::Nothing,
+            Some((before, _)) if before.trim().is_empty() => Self::Comment,
+            None | Some(_) => Self::Text,
+        }
+    }
 }
 
 /// The text that takes the place of a part of a file.
@@ -65,7 +87,12 @@ pub fn append(text: &mut String, name: &str, value: &str) {
 
 /// Returns the edit that gives a variable another value.
 pub fn replace_value(content: &Content, value: &str) -> Edit {
-    Edit { span: content.span.clone(), text: quote(value) }
+    let needs_quotes = match content.tail {
+        Tail::Nothing => false,
+        Tail::Comment => value.is_empty(),
+        Tail::Text => true,
+    };
+    Edit { span: content.span.clone(), text: format_value(value, needs_quotes) }
 }
 
 /// Returns a file's text after edits, which must not overlap.
@@ -86,12 +113,16 @@ pub fn apply(original: &str, mut edits: Vec<Edit>) -> Zeroizing<String> {
 
 /// Quotes a value as lightly as possible: not at all, with single quotes, or with double quotes.
 pub fn quote(value: &str) -> Zeroizing<String> {
+    format_value(value, false)
+}
+
+fn format_value(value: &str, needs_quotes: bool) -> Zeroizing<String> {
     // Reserve room for the two quotes, and for the longest escape in place of every byte. Growing
     // the string would leave a copy of the value in memory.
     let capacity = r"\0177".len() * value.len() + 2;
     let mut text = Zeroizing::new(String::with_capacity(capacity));
 
-    if value.chars().all(|c| c.is_alphanumeric() || "_-.,:/@+=%".contains(c)) {
+    if !needs_quotes && value.chars().all(|c| c.is_alphanumeric() || "_-.,:/@+=%".contains(c)) {
         text.push_str(value);
         return text;
     }
@@ -187,7 +218,8 @@ impl<'a> Cursor<'a> {
             let value = line.split(" #").next().unwrap_or_default().trim_end();
             let mut content = Content::with_capacity(value.len());
             content.push(value);
-            return Ok(Content { span: start..start + value.len(), ..content });
+            let tail = Tail::of(line.strip_prefix(value).unwrap_or_default());
+            return Ok(Content { span: start..start + value.len(), tail, ..content });
         };
 
         let line = self.line;
@@ -198,7 +230,7 @@ impl<'a> Cursor<'a> {
 
         let content =
             if quote == '"' { decode_double_quoted(quoted) } else { decode_single_quoted(quoted) };
-        Ok(Content { span: start..self.offset(), ..content })
+        Ok(Content { span: start..self.offset(), tail: Tail::of(self.text), ..content })
     }
 }
 
@@ -268,7 +300,8 @@ impl Content {
     /// Creates an empty value with a fixed capacity, since reallocating would leave copies in
     /// memory.
     fn with_capacity(bytes: usize) -> Self {
-        Self { text: Zeroizing::new(String::with_capacity(bytes)), has_variable: false, span: 0..0 }
+        let text = Zeroizing::new(String::with_capacity(bytes));
+        Self { text, has_variable: false, span: 0..0, tail: Tail::Nothing }
     }
 
     /// Appends `text`, in which `$$` is a literal `$` and any other `$` may start a variable
@@ -301,6 +334,20 @@ mod tests {
         let variables = parse(text)?.into_iter();
         let value = |content: Content| content.text.to_string();
         Ok(variables.map(|variable| (variable.name, variable.value.map(value))).collect())
+    }
+
+    #[test]
+    fn new_value_does_not_run_into_the_rest_of_its_line() {
+        for (text, value, expected) in [
+            ("A='b'\nC=d", "x", "A=x\nC=d"),
+            ("A='b' # c", "x", "A=x # c"),
+            ("A=b # c", "", "A='' # c"),
+            ("A='b'#c", "x", "A='x'#c"),
+            ("A='b' C=d", "x", "A='x' C=d"),
+        ] {
+            let content = parse(text).unwrap().remove(0).value.unwrap();
+            assert_eq!(*apply(text, vec![replace_value(&content, value)]), expected);
+        }
     }
 
     #[test]

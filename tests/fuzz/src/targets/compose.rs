@@ -67,21 +67,8 @@ fn check_import_and_export(text: &str, original: &[Variable]) {
     assert_eq!(layout(&imported_text, &imported), layout(text, original));
 
     let values: Vec<_> = contents(original).map(|content| content.text.to_string()).collect();
-    if contents(original).any(|content| needs_its_quotes(text, content)) {
-        return;
-    }
     let (_, exported) = rewrite(&imported_text, &imported, &values);
     assert_eq!(definitions(&exported), definitions(original));
-}
-
-/// Returns whether a value would lose its quotes, and then run into the rest of its line, as in
-/// `A='b'#c` and `A='' # c`. `replace_value` does not look at that text, and gets these wrong.
-fn needs_its_quotes(text: &str, content: &Content) -> bool {
-    let rest = text[content.span.end..].split('\n').next().unwrap_or_default();
-    let before_comment = if content.text.is_empty() { None } else { rest.split(" #").next() };
-
-    *dotenv::quote(&content.text) == *content.text
-        && !before_comment.unwrap_or(rest).trim().is_empty()
 }
 
 /// Replaces each value in a file, and returns the new file with its variables.
