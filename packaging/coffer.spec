@@ -36,7 +36,8 @@ cp -a "%{_topdir}/root/." "%{buildroot}"
 if [ "$(od -An -tx1 -j8 -N2 /var/lib/coffer/cluster/disk.key 2>/dev/null)" = " 01 00" ]; then
 	echo "coffer: /var/lib/coffer was written by Coffer 0.10, which this version cannot read. First run
         'coffer backup save' on a manager, stop cofferd, and move that directory aside. Then install
-        this version, and run 'coffer backup restore'." >&2
+        this version, and run 'coffer backup restore' on one manager only. For the remaining steps,
+        see 'Move from 0.10' in docs/how-to/upgrades.md." >&2
 	exit 1
 fi
 

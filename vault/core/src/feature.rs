@@ -15,7 +15,7 @@ pub const PROTOCOL: u32 = 1;
 /// The advice for anyone who tries to combine this version with 0.10.
 pub const MOVE_FROM_0_10: &str = "A cluster moves from 0.10 through a backup: run 'coffer backup \
     save' with 0.10, and 'coffer backup restore' with this version and an empty state directory. \
-    The other nodes then join with empty state directories";
+    For the remaining steps, see 'Move from 0.10' in docs/how-to/upgrades.md";
 
 /// A version of the set of commands that the log may contain, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
