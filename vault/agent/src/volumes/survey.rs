@@ -55,6 +55,14 @@ impl Surveyor {
             !volumes.serves_docker() && engines.any(|engine| engine == EngineKind::Docker);
         volumes.needs_driver.store(needs_driver, Relaxed);
 
+        // Without the driver, Docker could not start a container that Coffer has stopped.
+        for holder in &mut survey.holders {
+            let uses_docker = self.engine_of(&holder.id) == Some(EngineKind::Docker);
+            for mount in holder.mounts.values_mut() {
+                mount.lacks_driver = needs_driver && uses_docker;
+            }
+        }
+
         self.systemd_error = units::survey(volumes, restarts, &mut survey).await.err();
         if self.systemd_error.is_none() {
             survey.answering.insert(HolderKind::Unit);

@@ -67,6 +67,9 @@ pub struct Mount {
     /// The versions that it would get if it started now, or `None` if it could not start.
     #[serde(skip)]
     pub next: Option<Vec<HeldVersion>>,
+    /// Whether its engine could not mount the volume again, because Coffer's driver is off.
+    #[serde(skip)]
+    pub lacks_driver: bool,
     /// The team that owns the volume.
     pub team: String,
     /// Whether it gets only the values that its placeholders name.
@@ -228,7 +231,9 @@ impl Observation {
 
     /// Returns a volume without which it could not start.
     pub(super) fn missing_volume(&self) -> Option<&str> {
-        self.mounts.iter().find(|(_, mount)| mount.next.is_none()).map(|(name, _)| name.as_str())
+        let mut mounts = self.mounts.iter();
+        let (name, _) = mounts.find(|(_, mount)| mount.next.is_none() || mount.lacks_driver)?;
+        Some(name)
     }
 
     /// Records that it has been given the newest files.

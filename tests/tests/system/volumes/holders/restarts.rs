@@ -131,6 +131,30 @@ fn reboot_during_a_restart_loses_no_container() {
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
+fn container_is_not_restarted_while_the_driver_is_off() {
+    let engine = Engine::for_test();
+    let node = &node_for_engine(&engine);
+    let daemon = start_with_volume(node);
+    run_container(&engine, &format!("--name=web {RESTART}"), APP);
+    wait_until_opened(node, 1);
+    daemon.stop();
+
+    let mut without_driver = node.cofferd();
+    without_driver.env_remove("COFFERD_VOLUMES");
+    let daemon = Daemon::start(node, without_driver);
+    cluster::wait_for_write(node);
+    wait_for_output(node, "status", "the volume driver is off");
+    assert_refused(rotate(node, "--wait", "two"), "could not start again without volume shop");
+    assert_eq!(running(&engine), "web\n");
+    daemon.stop();
+
+    let _daemon = node.start();
+    wait_until("the container is restarted", || output(&engine, "web") == "one two");
+    remove(&engine, &["web"]);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn start_waits_for_a_daemon_that_is_reloading() {
     let engine = Engine::for_test();
     let node = &node_for_engine(&engine);
