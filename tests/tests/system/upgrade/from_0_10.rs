@@ -28,9 +28,11 @@ fn cluster_moves_from_0_10_through_a_backup() {
     let old_manager = start_old(manager);
     let old_worker = start_old(worker);
     old.coffer(manager, "cluster init", "").assert_ok();
+    let manager_id = old.coffer(manager, "node ls -q", "").assert_ok_trimmed();
     let old_token = old.coffer(manager, "cluster join-token -q worker", "").assert_ok();
     old.coffer(worker, &join_line(&old_token), "").assert_ok();
     old.coffer(manager, "secret create kept -", "from before").assert_ok();
+    old.coffer(manager, "volume create shop --secret kept --node self", "").assert_success();
     let list_workers = "node ls -q --filter role=worker";
     let worker_id = old.coffer(manager, list_workers, "").assert_ok_trimmed();
 
@@ -57,9 +59,13 @@ fn cluster_moves_from_0_10_through_a_backup() {
     fs::remove_dir_all(manager.state_dir()).unwrap();
     let _manager = manager.start();
     let key = manager.scratch().file("key.txt", IDENTITY.as_bytes());
-    as_root(manager, &format!("backup restore -i {} {}", key.display(), backup.display()));
+    let restore = format!("backup restore -i {} --replace {manager_id}", key.display());
+    as_root(manager, &format!("{restore} {}", backup.display()));
     as_root(manager, "backup confirm --yes");
     assert_eq!(as_root(manager, "secret read kept"), "from before");
+    wait_until("the manager has its volume again", || {
+        as_root(manager, "volume inspect --pretty shop").to_lowercase().contains("ready")
+    });
 
     // An old worker does not return to the new cluster.
     let old_worker = start_old(worker);
