@@ -95,13 +95,8 @@ impl Cluster<'_> {
     pub fn check_app(&self) {
         for (index, engine) in self.engines.iter().enumerate() {
             for (name, prefix) in CONTAINERS {
-                self.wait(&format!("{name} on {index}"), || {
-                    check_log(&log(engine, name), prefix, self.password)?;
-
-                    let format = "{{.State.Status}} {{with .State.Health}}{{.Status}}{{end}}";
-                    let state = docker(engine, &["inspect", "-f", format, name]).stdout;
-                    require(["running", "running healthy"].contains(&state.trim()), &state)
-                });
+                let what = format!("{name} on {index}");
+                self.wait(&what, || check_container(engine, name, prefix, self.password));
             }
         }
     }
@@ -115,6 +110,15 @@ impl Cluster<'_> {
 
 fn log(engine: &Engine, name: &str) -> String {
     docker(engine, &["logs", name]).stdout
+}
+
+/// Checks that a container is up, and has the current password.
+fn check_container(engine: &Engine, name: &str, prefix: &str, current: u64) -> Result<(), String> {
+    check_log(&log(engine, name), prefix, current)?;
+
+    let format = "{{.State.Status}} {{with .State.Health}}{{.Status}}{{end}}";
+    let state = docker(engine, &["inspect", "-f", format, name]).stdout;
+    require(["running", "running healthy"].contains(&state.trim()), &state)
 }
 
 /// Checks that each run had a real password, and none older than the run before. Docker may finish
