@@ -110,6 +110,8 @@ pub struct Volumes {
     inner: Mutex<Inner>,
     /// Whether the driver is off, although the engine has containers that use it.
     needs_driver: AtomicBool,
+    /// Whether this daemon serves Docker, or will once it has started.
+    expects_docker: AtomicBool,
     /// How many times an engine may have started a container.
     mounts: AtomicU64,
     /// Serializes mounts for the engine, because concurrent ones would interfere with each other.
@@ -180,6 +182,7 @@ impl Volumes {
             state_dir: directories.state.to_owned(),
             inner: Mutex::new(inner),
             needs_driver: AtomicBool::default(),
+            expects_docker: AtomicBool::default(),
             mounts: AtomicU64::default(),
             mount_lock: Mutex::default(),
             published: Notify::new(),
@@ -248,6 +251,12 @@ impl Volumes {
     pub fn stop_serving(&self) {
         self.serving.lock().take();
         self.save_ledger();
+    }
+
+    /// Announces a call of `serve_docker`. The first survey can come before that call, and must not
+    /// conclude that an operator has turned the driver off.
+    pub fn expect_docker(&self) {
+        self.expects_docker.store(true, Relaxed);
     }
 
     pub fn serves_docker(&self) -> bool {

@@ -346,6 +346,9 @@ fn create_volume_service(
     let volumes = Volumes::open(&directories, engine, opens.clone());
     let volumes = Arc::new(volumes.map_err(StartError::Volumes)?);
     let serves_docker = args.volumes || volumes.is_enabled();
+    if serves_docker {
+        volumes.expect_docker();
+    }
     if serves_docker || volumes.serves_podman() {
         volumes.observe();
     }

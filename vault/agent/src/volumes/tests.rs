@@ -142,3 +142,23 @@ fn volume_stays_while_the_other_engine_has_it() {
     volumes.remove(EngineKind::Docker, "app").unwrap();
     assert!(!is_mounted());
 }
+
+/// Such an answer would make the node forget the containers that it has yet to start.
+#[tokio::test]
+async fn absent_engine_does_not_count_as_empty_during_startup() {
+    use coffer_core::restarts::Restarts;
+    use coffer_core::service::volume::HolderKind;
+
+    let dir = coffer_testkit::temp_dir();
+    let volumes = volumes_in(dir.path());
+    let registry = engines::registry_dir(dir.path(), EngineKind::Docker);
+    fs::create_dir_all(&registry).unwrap();
+    fs::write(registry.join("shop"), "").unwrap();
+
+    let survey = Surveyor::default().survey(&volumes, &Restarts::default()).await;
+    assert!(survey.answering.contains(&HolderKind::Container), "the driver is off");
+
+    volumes.expect_docker();
+    let survey = Surveyor::default().survey(&volumes, &Restarts::default()).await;
+    assert!(!survey.answering.contains(&HolderKind::Container));
+}
