@@ -65,7 +65,7 @@ pub(crate) fn parse_guide(text: &str) -> Vec<GuideStep> {
 
         if let Some(kind) = content.trim().strip_prefix("```") {
             steps.extend(directives.step_for_block(kind, line, read_until("```")));
-        } else if let Some(comment) = content.strip_prefix("<!-- ") {
+        } else if let Some(comment) = content.trim_start().strip_prefix("<!-- ") {
             match comment.strip_suffix(" -->") {
                 Some(directive) => match directive.strip_prefix("needs: ") {
                     Some(names) => steps.push(GuideStep::Needs(names.to_owned())),
