@@ -259,6 +259,11 @@ impl Volumes {
         self.expects_docker.store(true, Relaxed);
     }
 
+    /// Returns whether the driver for Docker is on, or will be once this daemon has started.
+    fn is_docker_expected(&self) -> bool {
+        self.expects_docker.load(Relaxed) || self.serves_docker()
+    }
+
     pub fn serves_docker(&self) -> bool {
         self.serving.lock().is_some()
     }

@@ -83,7 +83,7 @@ impl Volumes {
         let mut containers = podman.map_err(|error| query_error(EngineKind::Podman, &error))?;
 
         // A host that uses Podman may have no Docker, or no longer.
-        let has_docker = self.serves_docker() && !self.names(EngineKind::Docker).is_empty();
+        let has_docker = self.is_docker_expected() && !self.names(EngineKind::Docker).is_empty();
         match self.docker_containers().await {
             Ok(docker) => containers.extend(docker),
             Err(_) if self.serves_podman() && !has_docker => {}

@@ -79,9 +79,7 @@ impl Surveyor {
         survey: &mut Survey,
     ) -> Result<(), String> {
         // With the driver off and no volumes left, there is no need to ask the engine.
-        let is_serving = volumes.expects_docker.load(Relaxed)
-            || volumes.serves_docker()
-            || volumes.serves_podman();
+        let is_serving = volumes.is_docker_expected() || volumes.serves_podman();
         if !is_serving && volumes.names(EngineKind::Docker).is_empty() {
             self.containers.clear();
             volumes.inner.lock().ledger.containers.clear();

@@ -1,8 +1,12 @@
 //! Tests for how long a volume keeps its files, and how long a mount waits for them.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::Duration;
 
 use coffer_core::id::{ServiceId, TaskId};
+use coffer_core::restarts::Restarts;
+use coffer_core::service::volume::HolderKind;
 use tokio::time::{Instant, timeout_at};
 
 use super::driver::MOUNT_TIMEOUT;
@@ -143,17 +147,12 @@ fn volume_stays_while_the_other_engine_has_it() {
     assert!(!is_mounted());
 }
 
-/// Such an answer would make the node forget the containers that it has yet to start.
+/// Otherwise the node would forget the containers that it has yet to start.
 #[tokio::test]
 async fn absent_engine_does_not_count_as_empty_during_startup() {
-    use coffer_core::restarts::Restarts;
-    use coffer_core::service::volume::HolderKind;
-
     let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
-    let registry = engines::registry_dir(dir.path(), EngineKind::Docker);
-    fs::create_dir_all(&registry).unwrap();
-    fs::write(registry.join("shop"), "").unwrap();
+    volumes.create(EngineKind::Docker, "shop").unwrap();
 
     let survey = Surveyor::default().survey(&volumes, &Restarts::default()).await;
     assert!(survey.answering.contains(&HolderKind::Container), "the driver is off");
@@ -161,4 +160,25 @@ async fn absent_engine_does_not_count_as_empty_during_startup() {
     volumes.expect_docker();
     let survey = Surveyor::default().survey(&volumes, &Restarts::default()).await;
     assert!(!survey.answering.contains(&HolderKind::Container));
+}
+
+#[tokio::test]
+async fn podmans_answer_does_not_hide_an_absent_docker_during_startup() {
+    let dir = coffer_testkit::temp_dir();
+    let socket = dir.path().join("podman.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    std::thread::spawn(move || listener.incoming().flatten().for_each(respond_with_empty_list));
+
+    let volumes = Volumes { podman: Engine::podman_at(socket), ..volumes_in(dir.path()) };
+    volumes.create(EngineKind::Podman, "app").unwrap();
+    volumes.create(EngineKind::Docker, "shop").unwrap();
+    assert!(volumes.containers().await.unwrap().is_empty(), "the driver is off");
+
+    volumes.expect_docker();
+    volumes.containers().await.unwrap_err();
+}
+
+fn respond_with_empty_list(mut stream: UnixStream) {
+    BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+    stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n[]").ok();
 }
