@@ -74,7 +74,7 @@ impl ContainerFacts {
     }
 
     /// Returns whether its start failed because Coffer refused a volume, or did not answer.
-    fn lacked_volume(&self) -> bool {
+    pub fn lacked_volume(&self) -> bool {
         let from_docker = [format!("plugin \"{DRIVER}\""), format!("{DRIVER}.sock")];
         let from_podman = [format!("plugin {DRIVER} "), format!("plugin {DRIVER}:")];
 

@@ -70,6 +70,9 @@ pub struct Mount {
     /// Whether its engine could not mount the volume again, because Coffer's driver is off.
     #[serde(skip)]
     pub lacks_driver: bool,
+    /// Whether its last start failed because Coffer did not provide this or another of its volumes.
+    #[serde(skip)]
+    pub was_refused: bool,
     /// The team that owns the volume.
     pub team: String,
     /// Whether it gets only the values that its placeholders name.

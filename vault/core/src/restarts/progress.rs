@@ -439,7 +439,9 @@ impl Progress {
             return is_news && (was_brief || self.seen.is_outdated() || self.follows_dependency);
         }
         if condition == Condition::StartFailed {
-            return is_news;
+            // A holder that is down because of Coffer counts even if it has not opted in.
+            let was_refused = self.seen.mounts.values().any(|mount| mount.was_refused);
+            return is_news || (was_refused && self.since == now);
         }
         condition == Condition::Looping || (change.has_restarted_itself && was_brief)
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use coffer_tests::engine::Engine;
 use coffer_tests::processes::find_by_argument;
 use coffer_tests::wait::assert_holds_for;
-use coffer_tests::{Daemon, Node, cluster, wait_until};
+use coffer_tests::{Daemon, Node, cluster, wait_until, wait_until_none};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{rotate, run_container, wait_for_change, wait_for_output};
@@ -118,14 +118,11 @@ fn reboot_during_a_restart_loses_no_container() {
     engine.boot(&link_driver(node));
 
     // Docker may finish the restart while it shuts down, which adds a run with the new value.
-    wait_until("the container runs with the new value", || {
-        running(&engine) == "web\n" && output(&engine, "web").ends_with(" two")
+    wait_until_none("the container does not run with the new value", || {
+        let (running, output) = (running(&engine), output(&engine, "web"));
+        let has_started = ["one stopping two", "one stopping two two"].contains(&output.as_str());
+        if has_started && running == "web\n" { Vec::new() } else { vec![running, output] }
     });
-    let output = output(&engine, "web");
-    assert!(
-        output.starts_with("one stopping two") && output.matches("one").count() == 1,
-        "{output}"
-    );
     remove(&engine, &["web", "stopped"]);
 }
 
@@ -150,6 +147,29 @@ fn container_is_not_restarted_while_the_driver_is_off() {
 
     let _daemon = node.start();
     wait_until("the container is restarted", || output(&engine, "web") == "one two");
+    remove(&engine, &["web"]);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn refused_container_is_reported_without_a_label_or_policy() {
+    let engine = Engine::for_test();
+    let node = &node_for_engine(&engine);
+    let daemon = start_with_volume(node);
+    run_container(&engine, "--name=web", APP);
+    wait_until_opened(node, 1);
+    docker(&engine, &words("stop web")).assert_ok();
+    daemon.stop();
+
+    assert_ne!(docker(&engine, &words("start web")).code, Some(0));
+
+    let _daemon = node.start();
+    wait_for_output(node, "status", "failing: container web on");
+    wait_for_output(node, "volume ps shop", "docker start web");
+    assert_eq!(running(&engine), "");
+
+    docker(&engine, &words("start web")).assert_ok();
+    wait_for_output(node, "status", "Healthy");
     remove(&engine, &["web"]);
 }
 

@@ -349,10 +349,11 @@ impl Surveyor {
             ..label_settings(&container.labels)
         };
 
-        let mounts = container
-            .volumes
-            .iter()
-            .map(|volume| (volume.clone(), self.describe_mount(container, details, volume, inner)));
+        let was_refused = facts.lacked_volume();
+        let mounts = container.volumes.iter().map(|volume| {
+            let mount = self.describe_mount(container, details, volume, inner);
+            (volume.clone(), Mount { was_refused, ..mount })
+        });
         Observation {
             key: key_of(container),
             kind: HolderKind::Container,
