@@ -119,9 +119,11 @@ fn reboot_during_a_restart_loses_no_container() {
 
     // Docker may finish the restart while it shuts down, which adds a run with the new value.
     wait_until_none("the container does not run with the new value", || {
-        let (running, output) = (running(&engine), output(&engine, "web"));
-        let has_started = ["one stopping two", "one stopping two two"].contains(&output.as_str());
-        if has_started && running == "web\n" { Vec::new() } else { vec![running, output] }
+        let names = running(&engine);
+        let log = output(&engine, "web");
+
+        let has_started = ["one stopping two", "one stopping two two"].contains(&log.as_str());
+        if has_started && names == "web\n" { Vec::new() } else { vec![names, log] }
     });
     remove(&engine, &["web", "stopped"]);
 }
