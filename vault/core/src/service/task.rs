@@ -249,6 +249,13 @@ impl Task {
         if self.slot == 0 { service.to_owned() } else { format!("{service}.{}", self.slot) }
     }
 
+    /// Returns whether the managers may send new values for the task, if its node is a member. This
+    /// mirrors `version_for`, so a node that lies about the task's state only cuts itself off.
+    pub(crate) fn is_receiving(&self) -> bool {
+        let state = self.status.state;
+        !state.has_ended() && (self.desired == TaskState::Running || state < TaskState::Running)
+    }
+
     /// Returns the versions that the task's program uses.
     pub(crate) fn in_use(&self) -> Vec<HeldVersion> {
         HeldVersion::in_use(&self.held, &self.opened)

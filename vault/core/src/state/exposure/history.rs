@@ -13,7 +13,7 @@ use crate::limits::NODES_MAX;
 use crate::node::{Node, Role};
 use crate::secret::{Class, Secret, VersionRef};
 use crate::service::Service;
-use crate::service::task::{Task, TaskState};
+use crate::service::task::Task;
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -72,7 +72,7 @@ impl State {
         let link = (Party::Node(node), Target::Through(party_of(changed)));
         if is_receiving {
             self.exposure.links.open(link, FOREVER, self.clock);
-        } else if !self.tasks.any_on_node(service, node, |other| self.is_receiving(other)) {
+        } else if !self.tasks.any_receiving(service, node) {
             self.close_link(&link, self.clock);
         }
     }
@@ -220,13 +220,9 @@ impl State {
         tasks.map(|task| ((Party::Node(task.node), target.clone()), FOREVER)).collect()
     }
 
-    /// Returns whether the managers may send new values for a task. This mirrors `version_for`, so
-    /// a node that lies about the task's state only cuts itself off.
+    /// Returns whether the managers may send new values for a task.
     fn is_receiving(&self, task: &Task) -> bool {
-        let state = task.status.state;
-        !state.has_ended()
-            && (task.desired == TaskState::Running || state < TaskState::Running)
-            && self.nodes.contains(&task.node)
+        task.is_receiving() && self.nodes.contains(&task.node)
     }
 }
 

@@ -16,6 +16,8 @@ pub struct Tasks {
     /// entry per task.
     by_service: OrdSet<(ServiceId, u64, TaskId)>,
     by_node: OrdSet<(NodeId, TaskId)>,
+    /// The tasks for which `Task::is_receiving` is true.
+    receiving: OrdSet<(ServiceId, NodeId, TaskId)>,
     /// The number of each service's tasks that hold each version. Invariant: the counts match
     /// `by_id` and are never 0.
     held: OrdMap<(ObjectId, u32, ServiceId), u64>,
@@ -74,6 +76,13 @@ impl Tasks {
             .any(|task| task.service == service && task.node == node && matches(task))
     }
 
+    /// Returns whether one of a service's tasks on a node may be sent new values. This is asked
+    /// whenever a task ends, so it must not search through those that have ended before.
+    pub(in crate::state) fn any_receiving(&self, service: ServiceId, node: NodeId) -> bool {
+        let first = (service, node, TaskId::from(ObjectId::MIN));
+        self.receiving.get_next(&first).is_some_and(|next| (next.0, next.1) == (service, node))
+    }
+
     /// Returns the number of tasks.
     pub fn len(&self) -> usize {
         self.by_id.len()
@@ -89,6 +98,12 @@ impl Tasks {
     pub(in crate::state) fn insert(&mut self, task: Task) {
         self.by_service.insert((task.service, task.slot, task.id));
         self.by_node.insert((task.node, task.id));
+        if task.is_receiving() {
+            self.receiving.insert((task.service, task.node, task.id));
+        } else {
+            self.receiving.remove(&(task.service, task.node, task.id));
+        }
+
         let task = Arc::new(task);
         let before = self.by_id.insert(task.id, Arc::clone(&task));
         if before
@@ -137,6 +152,7 @@ impl Tasks {
             self.release_held(&task);
             self.by_service.remove(&(task.service, task.slot, id));
             self.by_node.remove(&(task.node, id));
+            self.receiving.remove(&(task.service, task.node, id));
         }
     }
 }

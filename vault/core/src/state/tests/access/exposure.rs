@@ -1,9 +1,12 @@
 //! Tests of the history of access, of exposure reports, and of cases.
 
+use std::time::{Duration, Instant};
+
 use super::programs::token as access_token;
 use super::*;
 use crate::cluster::hold::TimeChange;
 use crate::exposure::{CaseAction, ItemState, Subject, fingerprints};
+use crate::id::TaskId;
 use crate::keys::seal::Plaintext;
 use crate::limits::{LEDGER_LINKS_MAX, TEAM_CASES_MAX, VALUE_SIGHTINGS_MAX};
 use crate::secret::fields::Form;
@@ -54,18 +57,22 @@ fn worker() -> NodeId {
     nodes::node(7, Role::Worker).id
 }
 
-/// Returns the actions that start a task of a service on the worker.
-fn place(service: &str) -> Action {
+/// Returns the first task of a service, on the worker.
+fn new_task(service: &str) -> NewTask {
     let id = id_of(service);
-    let task = NewTask {
+    NewTask {
         id: id.into(),
         service: id.into(),
         slot: 1,
         node: worker(),
         attempt: 0,
         beside: Vec::new(),
-    };
-    Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(task)]))
+    }
+}
+
+/// Returns the action that starts that task.
+fn place(service: &str) -> Action {
+    Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new_task(service))]))
 }
 
 fn world() -> World {
@@ -249,6 +256,42 @@ fn node_is_exposed_to_the_versions_it_was_sent() {
     world.in_turn([Action::Node(NodeAction::Remove(worker(), true))]);
     assert_eq!(world.exposed(&Subject::Node(worker())), ["shop-db [2, 3]"]);
     assert!(world.state.exposure_facts(&Permissions::root(), world.now).note().is_some());
+}
+
+/// Applies changes to tasks, and returns the shortest of three times that this takes.
+#[expect(clippy::disallowed_methods, reason = "the test measures elapsed time")]
+fn change_tasks(world: &mut World, changes: Vec<TaskChange>) -> Duration {
+    let before = world.state.clone();
+    let durations = std::iter::repeat_n(changes, 3).map(|changes| {
+        world.state = before.clone();
+        let start = Instant::now();
+        world.in_turn([Action::Service(ServiceAction::ChangeTasks(changes))]);
+        start.elapsed()
+    });
+    durations.min().unwrap()
+}
+
+/// Managers apply changes one at a time, so a slow one delays those of every other team.
+#[test]
+fn node_receives_until_its_last_task_ends_which_is_cheap_to_detect() {
+    let replicas = 2_000;
+    let mut world = world();
+    world.store("shop-db", "one");
+    world.in_turn([create(ServiceSpec { replicas, ..spec_with_secrets("web", &["shop-db"]) })]);
+
+    let id = |slot: u64| TaskId::from(id_of(&format!("web.{slot}")));
+    let start = |slot| TaskChange::Create(NewTask { id: id(slot), slot, ..new_task("web") });
+    let end = |slot| TaskChange::Orphan(id(slot));
+
+    let starting = change_tasks(&mut world, (1..=replicas).map(start).collect());
+    assert_eq!(world.state.tasks().len(), 2_000);
+    let ending = change_tasks(&mut world, (1..replicas).map(end).collect());
+    assert!(ending < starting * 10, "{ending:?} against {starting:?}");
+
+    world.store("shop-db", "two");
+    change_tasks(&mut world, vec![end(replicas)]);
+    world.store("shop-db", "three");
+    assert_eq!(world.exposed(&Subject::Node(worker())), ["shop-db [1, 2]"]);
 }
 
 #[test]
