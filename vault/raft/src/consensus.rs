@@ -46,7 +46,7 @@ use super::members::{self, MemberChange, MemberChangeError, RaftStatus};
 use super::network::{Envelope, ForwardError, LastEventTime, Network, Peers, RpcHandler};
 use super::reads::{Freshness, ReadBatcher, ReadTarget};
 use super::start::{LogKeys, OpenedLog, StartError, open_log};
-use super::types::{Member, Proposal, Types};
+use super::types::{Member, Proposal, Types, with_jitter};
 
 /// The delay before repeating a snapshot request that Raft may have dropped.
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
@@ -293,6 +293,8 @@ impl Consensus {
             // The ID prevents a retry after a leader change from applying the command twice.
             command.request = Some(RequestId(entropy::random()));
         }
+        command.at = with_jitter(command.at);
+
         // Move the command to the heap to keep the future small, because the future is copied and
         // wiped for every change.
         self.propose_shared(Arc::new(command))

@@ -274,6 +274,23 @@ async fn commit_first_command(consensus: &Consensus) -> u64 {
     consensus.propose(use_epoch).await.unwrap().0
 }
 
+/// Each directory stands for a copy of the same disk, on a machine whose clock is too coarse to tell
+/// the runs apart. Any two of them can still agree by chance, but not all four.
+#[test]
+fn copies_of_a_log_get_different_timestamps_from_the_same_clock_reading() {
+    let mut first_commands = Vec::new();
+    for _ in 0..4 {
+        with_consensus(&coffer_testkit::temp_dir(), async |consensus| {
+            commit_first_command(consensus).await;
+            first_commands.push(consensus.view().first_commands[0]);
+        });
+    }
+
+    let first = first_commands[0];
+    assert!(first_commands.iter().all(|command| command.id == first.id));
+    assert!(first_commands.iter().any(|command| command.stamp != first.stamp));
+}
+
 /// Reads the commit index from the log's files, which may be in use.
 fn stored_commit_index(dir: &TestDir) -> Option<u64> {
     let log_dir = RealDir::open(&dir.path().join("log")).unwrap();

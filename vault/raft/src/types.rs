@@ -9,6 +9,7 @@ use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::state::command::{Command, Outcome};
 use coffer_core::time::Timestamp;
+use coffer_os::entropy;
 use coffer_storage::log::Position;
 
 /// A command in the Raft log. `Debug` and `Display` print only the word "command", never its
@@ -113,6 +114,15 @@ impl StampedId {
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         Some(Self { id: entry.log_id, stamp: stamp(entry)? })
     }
+}
+
+/// Adds a random part of a microsecond to a new command's timestamp.
+///
+/// After a restart, timestamps continue from the last one in the log. A clock that ticks only every
+/// few milliseconds could therefore give a restored manager the timestamp of a command that it has
+/// forgotten. The addition is shorter than any commit, so it cannot move the cluster's time ahead.
+pub(crate) fn with_jitter(stamp: Timestamp) -> Timestamp {
+    stamp.plus(u64::from_le_bytes(entropy::random()) % 1_000)
 }
 
 /// Returns the timestamp of an entry's command, or `None` for Raft's internal entries.

@@ -35,7 +35,7 @@ use crate::batcher::{ProposalBatcher, RaftStopped};
 use crate::codec::{self, CodecError};
 use crate::conflict::{self, LeaderLog};
 use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
-use crate::types::{Proposal, StampedId, Types};
+use crate::types::{Proposal, StampedId, Types, with_jitter};
 
 /// The number of appends per stream that can be queued for Raft before the sender has to wait.
 const APPENDS_WAITING: usize = 16;
@@ -388,7 +388,7 @@ impl RaftCalls for RpcHandler {
         // clock is left as it is, because the dates in it are no longer right.
         let times = self.stamps.times();
         if command.era == times.era {
-            command.at = times.stamp;
+            command.at = with_jitter(times.stamp);
         }
 
         #[cfg(feature = "planted")]

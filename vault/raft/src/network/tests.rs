@@ -172,6 +172,20 @@ fn heartbeat_with_another_previous_timestamp_is_a_conflict() {
     });
 }
 
+/// A manager that was killed may not know that its last entries were committed.
+#[test]
+fn other_timestamp_under_an_uncommitted_id_is_a_conflict() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        commit_entries(follower).await;
+        let leader = Leader::new(follower, &[1, 1, 2, 2, 3]);
+        leader.append(leader.entries_from(4)).await.unwrap().unwrap();
+
+        let restored = Leader { log: leader_with_reused_term(follower).log, ..leader };
+        assert_eq!(restored.append(restored.entries_from(5)).await, None);
+        assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
+    });
+}
+
 #[test]
 fn entries_from_a_deposed_leader_are_no_conflict() {
     with_consensus(&coffer_testkit::temp_dir(), async |follower| {
