@@ -18,22 +18,22 @@ const CONSISTENCY_BUGS: [BugCase; 2] = [
     // times as long, because it times out waiting for all managers to make progress.
     (
         "acknowledged-before-flush",
-        22,
+        5,
         &["old version of key ", "stale: ", "log reversion", "exits with 70"],
     ),
-    ("stale-read-by-old-leader", 4, &["stale: "]),
+    ("stale-read-by-old-leader", 6, &["stale: "]),
 ];
 const MEMBERSHIP_BUGS: [BugCase; 3] = [
-    ("demoted-voter-rejected", 11, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
-    ("peer-key-used-too-early", 8, &["accept no writes", "unsettled: "]),
-    ("desired-role-treated-as-actual", 5, &["still has its disks", "accept no writes"]),
+    ("demoted-voter-rejected", 16, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
+    ("peer-key-used-too-early", 17, &["accept no writes", "unsettled: "]),
+    ("desired-role-treated-as-actual", 6, &["still has its disks", "accept no writes"]),
 ];
 const STATE_BUGS: [BugCase; 5] = [
     ("stale-read-by-follower", 1, &["is gone", "stale: "]),
     ("snapshot-omits-newest", 2, &["is gone"]),
     ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: ", "was applied again"]),
     // openraft detects the leader from an old term and shuts down, which stops that manager.
-    ("vote-lost-at-restart", 19, &["exits with 70", "panicked"]),
+    ("vote-lost-at-restart", 21, &["exits with 70", "panicked"]),
     ("epoch-lost-at-restart", 3, &["this node's keyring does not have"]),
 ];
 
