@@ -60,7 +60,7 @@ fn released_debs_pass_lintian() {
 fn released_rpm_is_installed_verified_and_erased() {
     let dist = dist();
     let rpm = debian_image("rpm-image", &["rpm"]);
-    let machine = boot("bookworm", &dist, &[]);
+    let machine = boot("bookworm", &dist, &[&source_tree().join("tests/golden/format-1")]);
     machine.add_programs(&rpm);
     machine.run("/media/check rpm");
 }
