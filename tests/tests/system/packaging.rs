@@ -201,6 +201,13 @@ fn package_is_not_installed_over_the_state_of_0_10() {
     fs::remove_dir_all(&state).unwrap();
     golden::copy("format-2-worker", &state);
     assert_eq!(dpkg(&scratch, &["--install", &package], &[]).1, ["start"]);
+
+    // A refused upgrade leaves the installed daemon alone.
+    fs::remove_dir_all(&state).unwrap();
+    golden::copy("format-1", &state);
+    let run = try_dpkg(&scratch, &["--install", &package], &[]);
+    assert!(run.stderr.contains("was written by Coffer 0.10"), "{run:?}");
+    assert_eq!(fs::read_to_string(scratch.path("calls")).unwrap(), "");
 }
 
 #[test]
