@@ -67,9 +67,14 @@ pub(super) async fn confirm(host: &Host, yes: bool) -> Result<(), Failure> {
     ask(host, "Let these workers return, with their labels and volumes?", yes)?;
     let request = FinishRestoreRequest { confirm_nodes: true, ..request };
     client.call(api::backup::FINISH_RESTORE, request).await?;
+
     let tokens = client.join_tokens().await?;
+    out::line(
+        "\nA worker without its old state directory, as in a move from 0.10, must join\n\
+         with the command from: coffer node reenroll NODE",
+    )?;
     Ok(out::line(format_args!(
-        "\nRun this on each worker. Do not leave first, which would remove its files:\n\n    coffer cluster join --token {} {}\n",
+        "\nOn the others, run this. Do not leave first, which would remove their files:\n\n    coffer cluster join --token {} {}\n",
         tokens.worker, tokens.advertise_addr
     ))?)
 }

@@ -204,7 +204,8 @@ fn record_is_claimed_once_and_only_after_confirmation() {
     let join = join_command(&run(restored, "cluster join-token worker"));
     assert_refused(&rejoin(worker, &join), "coffer backup confirm");
     run(restored, &format!("node rm {removed_id}"));
-    run(restored, "backup confirm --yes");
+    let advice = run(restored, "backup confirm --yes");
+    assert!(advice.contains("coffer node reenroll NODE"), "{advice}");
     restored_daemon.stop();
     let _restored_daemon = restored.start();
     assert_refused(&rejoin(removed, &join), "was removed");
