@@ -73,10 +73,21 @@ fn cluster_moves_from_0_10_through_a_backup() {
     assert!(refused.stderr.contains("this node runs Coffer 0.10"), "{refused:?}");
     old_worker.stop();
 
+    // The ordinary token makes it a new node, and the guide says how to undo that.
+    fs::remove_dir_all(worker.state_dir()).unwrap();
+    let wrongly_joined = worker.start();
+    as_root(worker, &join_line(&cluster::token(manager, "worker")));
+    let wrong_id = cluster::id(worker);
+    assert_ne!(wrong_id, worker_id);
+    wrongly_joined.stop();
+
     fs::remove_dir_all(worker.state_dir()).unwrap();
     let _worker = worker.start();
     let token = as_root(manager, &format!("node reenroll -q {worker_id}"));
     as_root(worker, &join_line(&token));
     assert_eq!(cluster::id(worker), worker_id);
     wait_until("the worker has a session", || cluster::has_session(worker));
+
+    as_root(manager, &format!("node rm --force {wrong_id}"));
+    assert_eq!(as_root(manager, list_workers).trim(), worker_id);
 }

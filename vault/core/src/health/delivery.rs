@@ -199,7 +199,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
     if !problems.dormant_workers.is_empty() {
         let list = truncated_list(&problems.dormant_workers, NAMES_SHOWN);
         let hint = if problems.is_restore_confirmed {
-            "on each, run the command that 'coffer cluster join-token worker' prints; if one is gone, run: coffer node rm NODE"
+            "on each, run the command that 'coffer node reenroll NODE' prints, or 'coffer cluster join-token worker' if it still has its old state directory; if one is gone, run: coffer node rm NODE"
         } else {
             "check that they all still belong to the cluster: coffer backup confirm"
         };

@@ -350,6 +350,17 @@ fn failed_backup_warning_names_the_host() {
     assert!(warnings(&facts)[0].text.contains("failed on b (1 in a row)"));
 }
 
+/// With the ordinary token, such a worker would become a new node, without its volumes.
+#[test]
+fn dormant_worker_without_its_state_is_told_to_reenroll() {
+    let mut facts = healthy();
+    facts.delivery.dormant_workers = vec!["w".into()];
+    facts.delivery.is_restore_confirmed = true;
+
+    let hint = &warnings(&facts)[0].hint;
+    assert!(hint.contains("coffer node reenroll NODE"), "{hint}");
+}
+
 #[test]
 fn missing_backup_schedule_warns_after_a_day() {
     for (age_secs, is_scheduled, expected) in [
