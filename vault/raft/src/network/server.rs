@@ -385,11 +385,10 @@ impl RaftCalls for RpcHandler {
         }
 
         // Stamp the command with the leader's time. A command from another era of the cluster's
-        // clock is left as it is, because the dates in it are no longer right.
+        // clock keeps its own, because the dates in it are no longer right.
         let times = self.stamps.times();
-        if command.era == times.era {
-            command.at = with_jitter(times.stamp);
-        }
+        let stamp = if command.era == times.era { times.stamp } else { command.at };
+        command.at = with_jitter(stamp);
 
         #[cfg(feature = "planted")]
         let proposer = match &command.actor {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use coffer_core::keys::seal::Epoch;
 use coffer_core::node::peer_set::MemberList;
-use coffer_core::state::command::{Action, KeysAction};
+use coffer_core::state::command::{Action, Command, KeysAction};
 use coffer_core::time::Timestamp;
 use coffer_proto::v1;
 use coffer_proto::v1::raft_client::RaftClient;
@@ -184,6 +184,42 @@ fn other_timestamp_under_an_uncommitted_id_is_a_conflict() {
         assert_eq!(restored.append(restored.entries_from(5)).await, None);
         assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
     });
+}
+
+/// The leader's clock cannot be stopped here, so the command comes from another era, which makes
+/// the leader start from the command's own time. Two copies can agree by chance, but not all four.
+#[test]
+fn forwarded_command_gets_different_timestamps_in_copies_of_a_log() {
+    let action = Action::Keys(KeysAction::WantEpochAfter(Epoch(1)));
+    let forwarded = Command { era: 1, ..command(action) };
+
+    let mut stamps = BTreeSet::new();
+    for _ in 0..4 {
+        with_consensus(&coffer_testkit::temp_dir(), async |leader| {
+            forward_to_only_manager(leader, &forwarded).await;
+            stamps.insert(leader.view().first_commands[0].stamp);
+        });
+    }
+
+    assert!(stamps.len() > 1, "{stamps:?}");
+}
+
+/// Starts a cluster, and commits a command that a newly joined manager forwards.
+async fn forward_to_only_manager(leader: &Consensus, command: &Command) {
+    leader.bootstrap(member(1)).await.unwrap();
+    leader.wait_until_leader().await.unwrap();
+
+    let handler = leader.rpc_handler();
+    let members = MemberList { index: u64::MAX, members: vec![member(1), member(2)] };
+    handler.peers.dialer.update(|peers| peers.set_joined(members));
+    handler.peers.dialer.start_raft();
+
+    let message = v1::ProposeRequest { command: Some(crate::codec::command_to(command)) };
+    let mut request = Envelope { raft_id: 2, ..handler.peers.envelope }.request(1, message);
+    request.extensions_mut().insert(ProvenIdentity::Peer(member(2).keys[0]));
+    RaftClient::new(RaftServer::<RpcHandler>::new(handler)).propose(request).await.unwrap();
+
+    wait_until("the command is applied", || !leader.view().first_commands.is_empty()).await;
 }
 
 #[test]
