@@ -183,6 +183,25 @@ fn restart_daemon(node: &Node) -> Result<Daemon<'_>, String> {
     Daemon::try_start(node, node.cofferd()).map_err(|exit| exit.log)
 }
 
+/// A state directory in memory, so that thousands of writes in sequence do not wait for a disk.
+struct MemoryStateDir(std::path::PathBuf);
+
+impl MemoryStateDir {
+    fn mount(node: &Node) -> Self {
+        let dir = node.state_dir();
+        fs::create_dir(&dir).unwrap();
+        let flags = rustix::mount::MountFlags::NODEV;
+        rustix::mount::mount("state", &dir, "tmpfs", flags, c"mode=700").unwrap();
+        Self(dir)
+    }
+}
+
+impl Drop for MemoryStateDir {
+    fn drop(&mut self) {
+        rustix::mount::unmount(&self.0, rustix::mount::UnmountFlags::DETACH).ok();
+    }
+}
+
 #[test]
 #[ignore = "needs root: run .ci/run"]
 fn heap_levels_off_under_steady_writes() {
@@ -191,6 +210,7 @@ fn heap_levels_off_under_steady_writes() {
         let addr = unique_address();
         let metrics = vec![("COFFERD_METRICS_ADDR".to_owned(), addr.clone())];
         let node = planted.node().with_environment(metrics);
+        let _state_dir = MemoryStateDir::mount(&node);
         let _daemon = node.start_cluster();
         assert!(create(&node, "c", b"0"));
         let wire = Wire::of(&node);
