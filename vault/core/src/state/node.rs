@@ -455,7 +455,7 @@ impl State {
 
     /// Returns all nodes whose record has the manager role.
     pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.nodes.values().filter(|node| node.role == Role::Manager)
+        self.nodes.managers()
     }
 
     /// Returns the manager that has this address, ignoring the node `excluded`.

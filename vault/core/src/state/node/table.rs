@@ -1,18 +1,20 @@
-//! Node records, indexed by ID and by pinned key.
+//! Node records, indexed by ID, by pinned key and by role.
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use crate::catalog::CatalogNode;
 use crate::id::NodeId;
-use crate::node::{KeyPin, Node};
+use crate::node::{KeyPin, Node, Role};
 
 /// All node records. Invariant: each public key maps to the one node whose record lists it.
 #[derive(Clone, Debug, Default)]
 pub(in crate::state) struct NodeTable {
     records: OrdMap<NodeId, Arc<Node>>,
     keys: OrdMap<KeyPin, NodeId>,
+    /// The nodes with the manager role. Every session and every controller asks for these few.
+    managers: OrdSet<NodeId>,
     /// The memory used by operator-set node labels.
     label_bytes: u64,
     has_catalog_change: bool,
@@ -37,6 +39,11 @@ impl NodeTable {
         self.records.values()
     }
 
+    /// Returns the nodes with the manager role, ordered by ID.
+    pub(in crate::state) fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.managers.iter().filter_map(|id| self.records.get(id))
+    }
+
     pub(in crate::state) fn len(&self) -> usize {
         self.records.len()
     }
@@ -58,10 +65,17 @@ impl NodeTable {
         if self.get(&node.id).is_none_or(|before| catalog_view(before) != catalog_view(&node)) {
             self.has_catalog_change = true;
         }
+
         self.unindex_keys(node.id);
         for pin in &node.pins {
             self.keys.insert(*pin, node.id);
         }
+
+        match node.role {
+            Role::Manager => self.managers.insert(node.id),
+            Role::Worker => self.managers.remove(&node.id),
+        };
+
         self.label_bytes = self.label_bytes.saturating_add(node.labels.memory_bytes());
         let before = self.records.insert(node.id, Arc::new(node));
         self.unindex_labels(before);
@@ -70,6 +84,7 @@ impl NodeTable {
     pub(in crate::state) fn remove(&mut self, id: &NodeId) {
         self.has_catalog_change = true;
         self.unindex_keys(*id);
+        self.managers.remove(id);
         let before = self.records.remove(id);
         self.unindex_labels(before);
     }
