@@ -143,11 +143,14 @@ impl OpenConnections {
     pub(super) async fn monitor(&self, manager: Arc<Manager>, slots: &NodePortSlots) {
         let mut views = manager.consensus().views();
         let mut new_keys = NewKeys::default();
+        let mut seen_index = None;
 
         loop {
             let view = views.borrow_and_update().clone();
             let throttle = Throttle::begin();
-            slots.update_addresses(&view.state);
+            if seen_index != Some(view.state.workload_index()) {
+                slots.update_addresses(&view.state);
+            }
             let mut first_uses = self.close_revoked(&manager, &view.state);
             // Add this manager's own node key. Other managers never see it in use, because managers
             // authenticate to each other with their peer keys.
@@ -161,11 +164,11 @@ impl OpenConnections {
                 self.report_forgeries(&manager).await;
             }
 
-            let seen_index = view.state.workload_index();
+            seen_index = Some(view.state.workload_index());
             drop(view);
             cooldown.wait().await;
 
-            let changed = views.wait_for(|view| view.state.workload_index() != seen_index);
+            let changed = views.wait_for(|view| Some(view.state.workload_index()) != seen_index);
             tokio::select! {
                 result = changed => if result.is_err() { return },
                 () = sleep(self.check_interval()) => {}
