@@ -20,6 +20,7 @@ mod enums;
 mod errors;
 mod expiry;
 mod handshake;
+mod handshake_queue;
 mod listener;
 mod node_connection;
 mod node_port;

@@ -2,7 +2,8 @@
 //! from locking out nodes.
 //!
 //! Under overload, some handshakes must still finish. So a newcomer is refused before any
-//! cryptography, unless it can take the slot of a peer that keeps this manager waiting.
+//! cryptography, unless it can take the slot of a peer that keeps this manager waiting. So is a
+//! connection that has waited too long in the `HandshakeQueue`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +31,7 @@ use super::cluster::leader_proxy::{
 };
 use super::connection_revocation::OpenConnections;
 use super::connection_slots::{ConnectionSlot, StallTime};
+use super::handshake_queue::HandshakeQueue;
 use super::node_connection::{Connection, NodePeer};
 use super::node_port_slots::{NodePortSlots, limit_class};
 use crate::node::Daemon;
@@ -55,6 +57,7 @@ pub(super) struct Handshaker {
     pub(super) daemon: Weak<Daemon>,
     pub(super) open_connections: OpenConnections,
     pub(super) slots: NodePortSlots,
+    pub(super) queue: HandshakeQueue,
     pub(super) poll_limiter: Arc<PollLimiter>,
     pub(super) rejections: RejectionLog,
 }
@@ -92,9 +95,15 @@ impl Handshaker {
     fn slot(&self, origin: Origin, stall: &StallTime) -> Option<ConnectionSlot> {
         let slot = self.slots.handshake_slot(origin, stall);
         if slot.is_none() {
-            self.daemon.upgrade()?.metrics().refused_handshakes.increment();
+            self.count_refusal();
         }
         slot
+    }
+
+    fn count_refusal(&self) {
+        if let Some(daemon) = self.daemon.upgrade() {
+            daemon.metrics().refused_handshakes.increment();
+        }
     }
 
     /// Performs the handshake and logs any failure. Returns `None` if it failed or if the
@@ -159,6 +168,13 @@ impl Handshaker {
 
         match slot.run_while_held(routing).await?? {
             Destination::Here(greeting) => {
+                // Raft must not wait behind the workers.
+                let is_manager = origin.rank == Rank::Manager;
+                if !is_manager && !slot.run_while_held(self.queue.wait_for_turn()).await? {
+                    self.count_refusal();
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+
                 // The connection may have been evicted while its greeting was still unread.
                 slot.ensure_held()?;
 

@@ -31,6 +31,7 @@ use tonic::transport::Server;
 use super::authorize_node::NodeGateLayer;
 use super::connection_revocation::OpenConnections;
 use super::handshake::{Handshaker, RejectionLog};
+use super::handshake_queue::HandshakeQueue;
 use super::listener::{
     CALLS_PER_CONNECTION_MAX, HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX,
     pause_after_failed_accept,
@@ -86,6 +87,7 @@ async fn serve(
         daemon: Arc::downgrade(&daemon),
         open_connections: OpenConnections::default(),
         slots: NodePortSlots::default(),
+        queue: HandshakeQueue::default(),
         poll_limiter: Arc::clone(&daemon.poll_limiter),
         rejections: RejectionLog::default(),
     });
