@@ -169,8 +169,11 @@ const TRUST_TIMEOUT_SECS: u64 = 600;
 /// The timeout for each phase when the old key is compromised. The whole rotation then takes less
 /// than a minute.
 const COMPROMISED_TIMEOUT_SECS: u64 = 15;
-/// The maximum number of concurrent renewals, as in Swarm.
-pub const CONCURRENT_RENEWALS_MAX: usize = 30;
+/// The number of concurrent renewals in a small cluster, as in Swarm.
+const BATCH_NODES_MIN: usize = 30;
+/// A large cluster renews in this many batches. Each one makes the managers look at every node, so
+/// batches of a fixed size would take quadratic time.
+const BATCHES_MAX: usize = 40;
 /// How long to wait before asking a node to renew again.
 const RENEW_RETRY_SECS: u64 = 60;
 
@@ -364,6 +367,12 @@ impl Rotation {
         }
     }
 
+    /// Returns whether renewals must pause while this many workers are between two sessions. Each
+    /// renewal ends a session, so a busy leader would fall behind until it marks workers as down.
+    pub fn waits_for_sessions(&self, reconnecting: usize) -> bool {
+        self.mode != RotationMode::Compromised && reconnecting > BATCH_NODES_MIN
+    }
+
     fn has_timed_out(&self, now_secs: u64) -> bool {
         let timeout_secs = match (self.mode, self.phase) {
             (RotationMode::Compromised, _) => COMPROMISED_TIMEOUT_SECS,
@@ -394,7 +403,9 @@ impl Rotation {
             if has_others || !renewing.is_empty() {
                 batch.retain(|(_, node)| node.rank != RenewalRank::Leader);
             }
-            batch.truncate(CONCURRENT_RENEWALS_MAX.saturating_sub(renewing.len()));
+
+            let concurrent_max = counted.len().div_ceil(BATCHES_MAX).max(BATCH_NODES_MIN);
+            batch.truncate(concurrent_max.saturating_sub(renewing.len()));
         }
 
         if batch.is_empty() {

@@ -224,6 +224,29 @@ fn managers_renew_first_and_the_leader_last() {
     assert_eq!(batch.len(), 100);
 }
 
+#[test]
+fn large_cluster_renews_a_fortieth_of_its_nodes_at_a_time() {
+    let reissuing = rotation(RotationMode::Careful, Phase::Reissuing);
+    let mut workers: BTreeMap<_, _> =
+        (0..8_000).map(|id| (id, node(RenewalRank::Worker, OLD, 1))).collect();
+    assert_eq!(step(reissuing, &workers, NOW), RotationAction::Renew((0..200).collect()));
+
+    // Of that batch, 150 nodes have finished, and 50 are still renewing.
+    workers.values_mut().take(200).for_each(|node| node.requested_secs = Some(NOW));
+    workers.values_mut().take(150).for_each(|node| node.issuer = NEW);
+    assert_eq!(step(reissuing, &workers, NOW), RotationAction::Renew((200..350).collect()));
+}
+
+#[test]
+fn renewals_wait_for_a_crowd_of_reconnecting_workers_unless_the_root_is_compromised() {
+    let careful = rotation(RotationMode::Careful, Phase::Reissuing);
+    assert!(!careful.waits_for_sessions(30));
+    assert!(careful.waits_for_sessions(31));
+
+    let compromised = rotation(RotationMode::Compromised, Phase::Reissuing);
+    assert!(!compromised.waits_for_sessions(1_000));
+}
+
 /// With a compromised key, every wait is short regardless of which nodes respond.
 #[test]
 fn compromised_root_is_denied_within_a_minute() {

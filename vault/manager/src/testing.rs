@@ -2,10 +2,16 @@
 
 use std::path::Path;
 
+use coffer_core::id::NodeId;
 use coffer_core::node::election::ElectionTimeout;
+use coffer_core::node::raft_peer::RaftPeer;
+use coffer_core::node::{KeyPin, Node, NodeStatus, Role};
+use coffer_core::state::command::{Action, NodeAction};
 use coffer_os::disk_space::Space;
+use coffer_os::entropy;
 use coffer_storage::log;
 use coffer_testkit::TestDir;
+use futures_util::future::join_all;
 
 use crate::manager::{ClusterInitOptions, Limits, Manager, init_cluster};
 
@@ -34,4 +40,25 @@ pub(crate) async fn manager(dir: &TestDir) -> Manager {
         ..ClusterInitOptions::default()
     };
     init_cluster(dir.path(), options, limits(dir.path())).await.unwrap()
+}
+
+/// Adds the records of workers that are ready, but have no session.
+pub(crate) async fn add_workers(manager: &Manager, count: usize) -> Vec<NodeId> {
+    let state = manager.consensus().view().state;
+    let model = state.node(manager.node_id()).unwrap();
+
+    let admissions = (0..count).map(async |_| {
+        let id = NodeId::from_entropy(entropy::random());
+        let worker = Node {
+            id,
+            role: Role::Worker,
+            status: NodeStatus::Ready,
+            pins: vec![KeyPin(entropy::random())],
+            raft_peer: RaftPeer::default(),
+            ..Node::clone(model)
+        };
+        manager.act(Action::Node(NodeAction::Admit(Box::new(worker)))).await.unwrap();
+        id
+    });
+    join_all(admissions).await
 }

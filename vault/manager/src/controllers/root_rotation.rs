@@ -166,7 +166,9 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
             propose_step(manager, RotationStep::Enter(rotation.id, phase)).await?;
         }
         RotationAction::Renew(nodes) => {
-            propose_step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?;
+            if !rotation.waits_for_sessions(manager.sessions().count_missing(&view.state)) {
+                propose_step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?;
+            }
         }
         RotationAction::Finish(finish) => {
             let result = manager.finish_root_rotation(rotation.id, rotation.phase, finish).await;
@@ -181,6 +183,8 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
 mod tests {
     use coffer_core::cluster::hold::TimeChange;
     use coffer_core::limits::HOLD_NS;
+    use coffer_core::node::NodeStatus;
+    use coffer_core::state::command::NodeAction;
     use coffer_pki::rotation::Phase;
 
     use super::*;
@@ -208,5 +212,30 @@ mod tests {
         manager.act(TimeChange::Tick { lead_ns: 0, compares_states: false }.into()).await.unwrap();
         assert_eq!(phase_after(&manager, 0).await, Phase::Trusting);
         assert_eq!(phase_after(&manager, 660_000_000_000).await, Phase::Reissuing);
+    }
+
+    /// Drives the rotation once, and returns the number of nodes that have been asked to renew.
+    async fn renewals_after_step(manager: &Manager) -> usize {
+        Box::pin(drive(manager)).await.unwrap();
+        let state = manager.read().await.unwrap().state;
+        state.nodes().filter(|node| state.should_renew(node)).count()
+    }
+
+    #[tokio::test]
+    async fn renewals_wait_while_many_workers_are_reconnecting() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = testing::manager(&dir).await;
+        let workers = testing::add_workers(&manager, 31).await;
+
+        let options = RootRotationOptions::default();
+        Box::pin(manager.rotate_root(RequestContext::default(), &options)).await.unwrap();
+        assert_eq!(phase_after(&manager, 0).await, Phase::Trusting);
+        assert_eq!(phase_after(&manager, 660_000_000_000).await, Phase::Reissuing);
+        assert_eq!(renewals_after_step(&manager).await, 0);
+
+        // A worker that is down is no longer expected to reconnect.
+        let report = NodeAction::Report(vec![(workers[0], NodeStatus::Down)]);
+        manager.act(Action::Node(report)).await.unwrap();
+        assert_eq!(renewals_after_step(&manager).await, 30);
     }
 }

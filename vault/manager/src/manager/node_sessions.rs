@@ -38,6 +38,9 @@ const FINAL_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITES_PER_SEC_MAX: u32 = 32;
 /// The interval at which the leader checks for silent nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of nodes that one pass sends new roots to. Each answers with a write, and thousands
+/// of writes at once would take so long that the nodes would give up their sessions.
+const ROOT_UPDATES_MAX: usize = 128;
 
 /// An error from starting or using a session.
 #[derive(Debug, thiserror::Error)]
@@ -254,6 +257,13 @@ impl Sessions {
         self.leading.lock().as_ref().map_or(0, |sessions| sessions.live.len())
     }
 
+    /// Returns how many more workers are ready than have a session.
+    pub fn count_missing(&self, state: &State) -> usize {
+        let workers = state.nodes().filter(|node| node.role == Role::Worker);
+        let ready = workers.filter(|node| node.status == NodeStatus::Ready).count();
+        ready.saturating_sub(self.count())
+    }
+
     /// Closes all sessions.
     fn end_all(&self) {
         *self.leading.lock() = None;
@@ -271,12 +281,21 @@ impl Sessions {
             live: BTreeMap::new(),
         });
 
+        let mut root_updates = 0;
         leader.live.retain(|id, live| {
             let Some(node) = state.node(*id) else {
                 // Send the removed node an empty assignment list as its final message.
                 NodeAssignments::of(state, *id).notify(&live.assigned);
                 return false;
             };
+
+            // The answers of the first nodes start the next pass, which serves the others.
+            if live.session_info.borrow().roots != roots {
+                root_updates += 1;
+                if root_updates > ROOT_UPDATES_MAX {
+                    return true;
+                }
+            }
             live.notify(session_info(state, node, &managers, &roots))
         });
         leader.presence.retain(|id| state.node(id).is_some());
@@ -545,4 +564,32 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
     }
 
     manager.sessions().end_all();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[tokio::test]
+    async fn new_roots_reach_a_large_fleet_in_several_passes() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = testing::manager(&dir).await;
+        let workers = testing::add_workers(&manager, ROOT_UPDATES_MAX + 2).await;
+        let state = manager.read().await.unwrap().state;
+        let raft_status = manager.consensus().raft_status();
+
+        let sessions = Sessions::default();
+        sessions.refresh(&state, &raft_status);
+        let receivers = Vec::from_iter(workers.into_iter().map(|id| {
+            let info = session_info(&state, state.node(id).unwrap(), &peers(&state), &"old".into());
+            sessions.begin(id, info).unwrap().session_info
+        }));
+
+        for expected in [2, 0] {
+            sessions.refresh(&state, &raft_status);
+            let waiting = receivers.iter().filter(|info| &*info.borrow().roots == "old");
+            assert_eq!(waiting.count(), expected);
+        }
+    }
 }
