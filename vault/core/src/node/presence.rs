@@ -34,6 +34,8 @@ pub struct Presence {
     leads_since: Duration,
     /// When a node last opened its first session, in the wave that followed the election.
     last_arrival: Duration,
+    /// When this leader last kept a new connection waiting.
+    last_overload: Option<Duration>,
     sessions: BTreeMap<NodeId, SessionActivity>,
     /// When each manager was last seen in Raft's membership.
     members: BTreeMap<NodeId, Duration>,
@@ -45,6 +47,7 @@ impl Presence {
         Self {
             leads_since,
             last_arrival: leads_since,
+            last_overload: None,
             sessions: BTreeMap::new(),
             members: BTreeMap::new(),
         }
@@ -89,6 +92,11 @@ impl Presence {
         self.members.insert(id, now);
     }
 
+    /// Records that this leader is too busy to answer new connections promptly.
+    pub fn record_overload(&mut self, now: Duration) {
+        self.last_overload = Some(now);
+    }
+
     /// Forgets the nodes for which `is_kept` returns false.
     pub fn retain(&mut self, is_kept: impl Fn(NodeId) -> bool) {
         self.sessions.retain(|id, _| is_kept(*id));
@@ -102,7 +110,10 @@ impl Presence {
         now: Duration,
     ) -> Vec<(NodeId, NodeStatus)> {
         let changed = workers.filter_map(|(id, status)| match status {
-            NodeStatus::Ready => self.is_silent(id, now).then_some((id, NodeStatus::Down)),
+            NodeStatus::Ready => {
+                let is_down = self.is_silent(id, now) && !self.may_be_turned_away(id, now);
+                is_down.then_some((id, NodeStatus::Down))
+            }
             NodeStatus::Down | NodeStatus::Unknown => {
                 let session = self.sessions.get(&id)?;
                 (!is_overdue(session.at, now)).then_some((id, NodeStatus::Ready))
@@ -125,6 +136,13 @@ impl Presence {
             return !self.is_reconnecting(now);
         };
         is_overdue(*last_seen, now) && !self.are_arriving(now)
+    }
+
+    /// Returns whether a node's silence may be this leader's fault. Replacing the node's tasks
+    /// would only add to the load.
+    fn may_be_turned_away(&self, id: NodeId, now: Duration) -> bool {
+        self.last_overload.is_some_and(|time| !is_overdue(time, now))
+            && self.was_heard_within(id, RECONNECTING_MAX, now)
     }
 
     /// Returns whether workers may still be waiting for their turn to connect.
@@ -228,6 +246,21 @@ mod tests {
         assert_eq!(changes(Ready, 46), []);
         assert_eq!(changes(Down, 46), []);
         assert_eq!(changes(Ready, 47), [(id(0), Down)]);
+    }
+
+    #[test]
+    fn overloaded_leader_waits_longer_for_a_silent_worker_but_not_forever() {
+        // The worker is last heard at 100 s, long after the election.
+        for (overloaded_at, waited_secs) in [(90, 116), (130, 146), (275, 279)] {
+            let mut presence = Presence::new(secs(0));
+            presence.begin_session(id(1), session(1), secs(100)).unwrap();
+            presence.record_overload(secs(overloaded_at));
+
+            let changes =
+                |now| presence.changes([(id(1), NodeStatus::Ready)].into_iter(), secs(now));
+            assert_eq!(changes(waited_secs), []);
+            assert_eq!(changes(waited_secs + 1), [(id(1), NodeStatus::Down)]);
+        }
     }
 
     #[test]

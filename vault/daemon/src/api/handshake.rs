@@ -169,10 +169,8 @@ impl Handshaker {
         match slot.run_while_held(routing).await?? {
             Destination::Here(greeting) => {
                 // Raft must not wait behind the workers.
-                let is_manager = origin.rank == Rank::Manager;
-                if !is_manager && !slot.run_while_held(self.queue.wait_for_turn()).await? {
-                    self.count_refusal();
-                    return Err(io::ErrorKind::ConnectionAborted.into());
+                if origin.rank != Rank::Manager {
+                    slot.run_while_held(self.wait_for_turn()).await??;
                 }
 
                 // The connection may have been evicted while its greeting was still unread.
@@ -189,6 +187,24 @@ impl Handshaker {
                 Ok(None)
             }
         }
+    }
+
+    /// Waits until a handshake may begin, and fails if it is refused instead.
+    async fn wait_for_turn(&self) -> io::Result<()> {
+        let start = Instant::now();
+        let has_turn = self.queue.wait_for_turn().await;
+
+        if start.elapsed() > HANDSHAKE_PATIENCE
+            && let Some(manager) = self.daemon.upgrade().and_then(|daemon| daemon.manager().ok())
+        {
+            manager.sessions().record_overload();
+        }
+
+        if !has_turn {
+            self.count_refusal();
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(())
     }
 
     /// Completes the handshake here, and keeps `stall` up to date.

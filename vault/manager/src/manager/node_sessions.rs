@@ -173,6 +173,13 @@ impl Sessions {
         if is_registered { Ok(()) } else { Err(SessionError::NotRegistered) }
     }
 
+    /// Records that this manager is too busy to answer new connections promptly.
+    pub fn record_overload(&self) {
+        if let Some(leader) = self.leading.lock().as_mut() {
+            leader.presence.record_overload(self.now());
+        }
+    }
+
     /// Runs `f` on a node's session, provided that it is the current one.
     fn with_live<T>(
         &self,
