@@ -38,9 +38,11 @@ const FINAL_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITES_PER_SEC_MAX: u32 = 32;
 /// The interval at which the leader checks for silent nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of nodes that one pass sends new roots to. Each answers with a write, and thousands
-/// of writes at once would take so long that the nodes would give up their sessions.
+/// The number of nodes that may have new roots without having answered. Each answer is a write, and
+/// thousands at once would take so long that the nodes would give up their sessions.
 const ROOT_UPDATES_MAX: usize = 128;
+/// Each pass sends new roots to this many nodes anyway, in case the others never answer.
+const ROOT_UPDATES_MIN: usize = 16;
 
 /// An error from starting or using a session.
 #[derive(Debug, thiserror::Error)]
@@ -288,7 +290,10 @@ impl Sessions {
             live: BTreeMap::new(),
         });
 
+        let awaited = leader.count_awaited(state, &roots);
+        let root_updates_max = ROOT_UPDATES_MAX.saturating_sub(awaited).max(ROOT_UPDATES_MIN);
         let mut root_updates = 0;
+
         leader.live.retain(|id, live| {
             let Some(node) = state.node(*id) else {
                 // Send the removed node an empty assignment list as its final message.
@@ -299,7 +304,7 @@ impl Sessions {
             // The answers of the first nodes start the next pass, which serves the others.
             if live.session_info.borrow().roots != roots {
                 root_updates += 1;
-                if root_updates > ROOT_UPDATES_MAX {
+                if root_updates > root_updates_max {
                     return true;
                 }
             }
@@ -328,6 +333,15 @@ impl Sessions {
 }
 
 impl LeaderSessions {
+    /// Returns the number of nodes that were sent these roots, and have yet to acknowledge them.
+    fn count_awaited(&self, state: &State, roots: &Arc<str>) -> usize {
+        let change = state.cluster().and_then(|cluster| cluster.roots.change.as_ref());
+        let Some(ack) = change.and_then(|change| change.rotation.expected_ack()) else { return 0 };
+
+        let sent = self.live.iter().filter(|(_, live)| live.session_info.borrow().roots == *roots);
+        sent.filter_map(|(id, _)| state.node(*id)).filter(|node| node.trust.ack < Some(ack)).count()
+    }
+
     /// Returns the nodes whose recorded status no longer matches their heartbeats.
     fn status_changes(
         &mut self,
@@ -575,14 +589,24 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
 
 #[cfg(test)]
 mod tests {
+    use coffer_pki::rotation::Phase;
+
     use super::*;
+    use crate::manager::{RequestContext, RootRotationOptions};
     use crate::testing;
 
     #[tokio::test]
-    async fn new_roots_reach_a_large_fleet_in_several_passes() {
+    async fn new_roots_are_sent_slowly_while_many_answers_are_outstanding() {
         let dir = coffer_testkit::temp_dir();
         let manager = testing::manager(&dir).await;
-        let workers = testing::add_workers(&manager, ROOT_UPDATES_MAX + 2).await;
+        let workers = testing::add_workers(&manager, ROOT_UPDATES_MAX + ROOT_UPDATES_MIN + 2).await;
+
+        let options = RootRotationOptions::default();
+        Box::pin(manager.rotate_root(RequestContext::default(), &options)).await.unwrap();
+        let id = manager.read().await.unwrap().state.cluster().unwrap().roots.last_rotation;
+        let enter = ClusterAction::Root(RotationStep::Enter(id, Phase::Trusting));
+        manager.act(Action::Cluster(enter)).await.unwrap();
+
         let state = manager.read().await.unwrap().state;
         let raft_status = manager.consensus().raft_status();
 
@@ -593,7 +617,7 @@ mod tests {
             sessions.begin(id, info).unwrap().session_info
         }));
 
-        for expected in [2, 0] {
+        for expected in [ROOT_UPDATES_MIN + 2, 2, 0] {
             sessions.refresh(&state, &raft_status);
             let waiting = receivers.iter().filter(|info| &*info.borrow().roots == "old");
             assert_eq!(waiting.count(), expected);
