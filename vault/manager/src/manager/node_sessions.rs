@@ -302,12 +302,12 @@ impl Sessions {
             };
 
             // The answers of the first nodes start the next pass, which serves the others.
-            if live.session_info.borrow().roots != roots {
-                root_updates += 1;
-                if root_updates > root_updates_max {
-                    return true;
-                }
+            let needs_roots = live.session_info.borrow().roots != roots;
+            root_updates += usize::from(needs_roots);
+            if needs_roots && root_updates > root_updates_max {
+                return true;
             }
+
             live.notify(session_info(state, node, &managers, &roots))
         });
         leader.presence.retain(|id| state.node(id).is_some());
