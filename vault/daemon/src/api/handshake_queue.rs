@@ -40,14 +40,17 @@ mod tests {
 
     use super::*;
 
+    async fn handshake(queue: Arc<HandshakeQueue>) -> Option<&'static str> {
+        queue.wait_for_turn().await.then_some("handshake")
+    }
+
     // Covers case 50 in docs/attacks.md.
     #[tokio::test(start_paused = true)]
     async fn heartbeat_overtakes_a_crowd_of_handshakes() {
         let queue = Arc::new(HandshakeQueue::default());
         let mut tasks = JoinSet::new();
         for _ in 0..100 {
-            let queue = Arc::clone(&queue);
-            tasks.spawn(async move { queue.wait_for_turn().await.then_some("handshake") });
+            tasks.spawn(handshake(Arc::clone(&queue)));
         }
         tasks.spawn(async { Some("heartbeat") });
 
