@@ -135,13 +135,6 @@ impl SessionError {
     fn pause_min(&self) -> Duration {
         if matches!(self, Self::Overloaded) { OVERLOAD_PAUSE } else { SESSION_RETRY_FIRST }
     }
-
-    /// Returns whether the manager may have rejected this worker's certificate. In TLS 1.3, that
-    /// closes the connection just after the handshake. After an unknown key, the worker needs a
-    /// valid certificate to ask for the new one.
-    fn may_be_rejection(&self) -> bool {
-        matches!(self, Self::Unanswered(_)) || self.is_unknown_key()
-    }
 }
 
 /// Maintains a session until the daemon stops it or the node is promoted. `info` is the information
@@ -198,9 +191,8 @@ async fn try_managers(
         // `run_session` sets `through` once the session is open.
         let had_session = worker.session_status().through.is_some();
         worker.session_status.send_modify(|status| status.through = None);
-        // A session keeps the list of managers up to date, so it counts as a refresh.
         if had_session {
-            retry.record_refresh(worker.hints.addresses());
+            retry.record_session(worker.hints.addresses());
         }
 
         let is_overloaded = matches!(outcome, Err(SessionError::Overloaded));
@@ -240,6 +232,8 @@ struct RetryState {
     refreshed_at: Option<Instant>,
     /// The addresses from `--manager-addr` at that time.
     hints: BTreeSet<String>,
+    /// Whether this worker has asked for the list since its last session.
+    has_asked: bool,
     /// The manager that ended the last round. It may have lost power, and then dialing it takes
     /// seconds.
     try_last: Option<Peer>,
@@ -256,8 +250,15 @@ impl RetryState {
         let is_due = std::mem::take(&mut self.needs_refresh) || hints != self.hints;
         if is_due {
             self.record_refresh(hints);
+            self.has_asked = true;
         }
         is_due
+    }
+
+    /// A session keeps the list of managers up to date, so it counts as a refresh.
+    fn record_session(&mut self, hints: BTreeSet<String>) {
+        self.record_refresh(hints);
+        self.has_asked = false;
     }
 
     fn record_refresh(&mut self, hints: BTreeSet<String>) {
@@ -268,12 +269,20 @@ impl RetryState {
     fn record_failure(&mut self, peer: &Peer, error: &SessionError) {
         self.pause = self.pause.max(error.pause_min());
         self.needs_refresh |= error.is_unknown_key() || self.is_list_suspect(error);
-        if error.may_be_rejection() {
+        if self.may_be_rejection(error) {
             self.suspected_rejections.push(peer.clone());
         }
 
         let error = format!("{}: {}", peer.addr, coffer_os::error_chain::chain(error));
         self.warn_once(&error, "no session with the managers");
+    }
+
+    /// Returns whether the manager may have rejected this worker's certificate. In TLS 1.3, that
+    /// closes the connection just after the handshake.
+    fn may_be_rejection(&self, error: &SessionError) -> bool {
+        // Asking for a new key needs a valid certificate. Checking the certificate takes a second
+        // for each manager, so an unknown key is a reason only once asking has not helped.
+        matches!(error, SessionError::Unanswered(_)) || (error.is_unknown_key() && self.has_asked)
     }
 
     /// Returns whether this worker has failed for so long that the managers may have moved.
@@ -566,6 +575,26 @@ mod tests {
         assert!(!retry.begin_refresh(BTreeSet::new()));
         assert!(retry.begin_refresh(resolved.clone()));
         assert!(!retry.begin_refresh(resolved));
+    }
+
+    #[test]
+    fn worker_asks_for_an_unknown_key_before_it_doubts_its_certificate() {
+        let peer = Peer { node_id: "manager".to_owned(), addr: "10.0.0.1:2377".to_owned() };
+        let unknown_key = SessionError::Dial {
+            addr: peer.addr.clone(),
+            text: String::new(),
+            is_unknown_key: true,
+        };
+        let mut retry = RetryState { needs_refresh: true, ..RetryState::default() };
+        assert!(retry.begin_refresh(BTreeSet::new()));
+        retry.record_session(BTreeSet::new());
+
+        retry.record_failure(&peer, &unknown_key);
+        assert!(retry.suspected_rejections.is_empty());
+        assert!(retry.begin_refresh(BTreeSet::new()));
+
+        retry.record_failure(&peer, &unknown_key);
+        assert_eq!(retry.suspected_rejections, [peer]);
     }
 
     #[test]
