@@ -1,7 +1,8 @@
 //! Fault-injecting TCP proxies between managers. Each manager advertises its proxy's address, and
 //! each direction between two managers has its own rule. Traffic can be held or delayed, and
 //! connections can break or overtake each other. All managers share one source address, so a proxy
-//! looks in `/proc` to find out which manager opened a connection.
+//! looks in `/proc` to find out which manager opened a connection. That needs root, because a
+//! daemon hides its descriptors even from its own user.
 
 use std::fs;
 use std::io;
