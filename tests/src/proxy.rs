@@ -2,7 +2,7 @@
 //! each direction between two managers has its own rule. Traffic can be held or delayed, and
 //! connections can break or overtake each other. All managers share one source address, so a proxy
 //! looks in `/proc` to find out which manager opened a connection. That needs root, because a
-//! daemon hides its descriptors even from its own user.
+//! daemon hides its descriptors even from its own user. Other users can run only two managers.
 
 use std::fs;
 use std::io;
@@ -142,7 +142,7 @@ async fn serve(
             let proxy = stream.local_addr().expect("the stream should be connected");
             let current_pids = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let from =
-                tokio::task::spawn_blocking(move || dialer(source, proxy, &current_pids)).await;
+                tokio::task::spawn_blocking(move || dialer(source, proxy, to, &current_pids)).await;
 
             // If the connecting manager cannot be identified, it has already disconnected.
             let Ok(Some(from)) = from else { return };
@@ -213,7 +213,12 @@ async fn relay(
 }
 
 /// Returns the manager whose process owns the other end of a connection.
-fn dialer(source: SocketAddr, proxy: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
+fn dialer(source: SocketAddr, proxy: SocketAddr, to: usize, pids: &[Option<u32>]) -> Option<usize> {
+    if !rustix::process::geteuid().is_root() {
+        assert_eq!(pids.len(), 2, "only root can tell which of several managers connected");
+        return Some(1 - to);
+    }
+
     let inode = inode(source, proxy)?;
     let find_socket = |pid: u32| {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;

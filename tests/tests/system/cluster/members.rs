@@ -216,7 +216,6 @@ fn last_two_managers_can_leave_concurrently() {
 }
 
 #[test]
-#[ignore = "needs root: run .ci/run"]
 fn last_manager_stays_until_the_other_learns_of_its_removal() {
     let nodes = nodes::<2>().map(|node| node.behind_proxy(&unique_address()));
     let (_daemons, proxies) = form_behind_proxies(&nodes);
