@@ -280,8 +280,8 @@ impl RetryState {
     /// Returns whether the manager may have rejected this worker's certificate. In TLS 1.3, that
     /// closes the connection just after the handshake.
     fn may_be_rejection(&self, error: &SessionError) -> bool {
-        // Asking for a new key needs a valid certificate. Checking the certificate takes a second
-        // for each manager, so an unknown key is a reason only once asking has not helped.
+        // A worker with a rejected certificate cannot fetch a manager's new key. Checking for that
+        // takes a second for each manager, so try to fetch the key first.
         matches!(error, SessionError::Unanswered(_)) || (error.is_unknown_key() && self.has_asked)
     }
 
